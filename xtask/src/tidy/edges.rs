@@ -46,7 +46,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("benches", &[ANY]),
 ];
 
-/// Libraries that belong to some packages only.
+/// Libraries that only some packages may use. The simulation runs openraft on a virtual clock, with tokio's channels.
 const KEPT: &[(&str, &[&str])] = &[
     (
         "tokio",
@@ -54,12 +54,13 @@ const KEPT: &[(&str, &[&str])] = &[
             "crates/client",
             "crates/server",
             "crates/raft",
+            "crates/sim",
             "crates/cli",
             "tests",
             "benches",
         ],
     ),
-    ("openraft", &["crates/raft"]),
+    ("openraft", &["crates/raft", "crates/sim"]),
 ];
 
 /// Edges of one package that are not in the table, and lints it does not share.

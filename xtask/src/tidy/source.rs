@@ -32,7 +32,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
     }
     let code_or_test = [".rs", ".py", ".sh"].iter().any(|e| path.ends_with(e));
     for (number, line) in (1..).zip(text.lines()) {
-        if code_or_test && has_word(line, WAITING) {
+        if code_or_test && has_word(line, WAITING) && !declares_name(line, WAITING) {
             let text = format!("`{WAITING}`: wait for a condition, with a deadline");
             findings.push(Finding::new("wait", path, number, text));
         }
@@ -199,6 +199,12 @@ fn has_word(line: &str, word: &str) -> bool {
         let before = line[..at].chars().next_back();
         ends && !before.is_some_and(|c| c.is_ascii_alphanumeric())
     })
+}
+
+/// Whether `line` declares a constant whose whole text is `word`, such as the name of a flag. That calls nothing.
+fn declares_name(line: &str, word: &str) -> bool {
+    line.strip_suffix(&format!(": &str = \"{word}\";"))
+        .is_some_and(|head| head.contains("const ") && !has_word(head, word))
 }
 
 fn names_place(line: &str, place: &str) -> bool {

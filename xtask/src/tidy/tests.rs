@@ -59,6 +59,16 @@ fn waiting_by_the_clock_is_banned_everywhere() {
 }
 
 #[test]
+fn name_of_a_flag_is_not_a_wait() {
+    let name = format!("pub const PAUSE: &str = \"{WAITING}\";\n");
+    assert_eq!(code(&name), []);
+    let script = format!("const SCRIPT: &str = \"{WAITING} 1\";\n");
+    assert_eq!(code(&script), [("wait", 2)]);
+    assert_eq!(code(&format!("Command::new(\"{WAITING}\");\n")), [("wait", 2)]);
+    assert_eq!(code(&format!("{WAITING}(d); {name}")), [("wait", 2)]);
+}
+
+#[test]
 fn channels_have_a_bound_or_a_reason() {
     assert_eq!(code("let c = mpsc::unbounded_channel();\n"), [("unbounded", 2)]);
     assert_eq!(code("let c = std::sync::mpsc::channel();\n"), [("unbounded", 2)]);
@@ -135,6 +145,9 @@ fn edges_are_those_of_the_table() {
     let tokio = with("[dependencies]\ntokio = \"1\"\n");
     assert_eq!(edges_of("crates/store", &tokio), [("edge", 3)]);
     assert_eq!(edges_of("crates/server", &tokio), []);
+    let openraft = with("[dependencies]\nopenraft = \"1\"\n");
+    assert_eq!(edges_of("crates/sim", &openraft), []);
+    assert_eq!(edges_of("crates/server", &openraft), [("edge", 3)]);
     assert_eq!(edges_of("crates/proto", "[dependencies]\n"), [("lints", 1)]);
 }
 

@@ -23,8 +23,9 @@ pub(super) const fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
+/// Lets virtual time pass.
 pub(super) async fn pass(time: Duration) {
-    SimRuntime::sleep(time).await;
+    let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
 }
 
 pub(super) fn now() -> Duration {

@@ -190,6 +190,11 @@ impl Remote {
         }
     }
 
+    /// Whether `other` connects the same account to the same URLs.
+    pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
+        self.urls == other.urls && self.local_account() == other.local_account()
+    }
+
     /// Names it as nats-server's log does.
     #[must_use]
     pub fn named(&self) -> String {
@@ -316,9 +321,11 @@ impl LeafNodes {
     }
 
     fn check_duplicates(&self) -> Result<(), StartError> {
-        let is_same = |a: &Remote, b: &Remote| a.urls == b.urls && a.local_account() == b.local_account();
         for (at, remote) in self.remotes.iter().enumerate() {
-            if self.remotes[..at].iter().any(|other| is_same(other, remote)) {
+            if self.remotes[..at]
+                .iter()
+                .any(|other| remote.is_duplicate_of(other))
+            {
                 return Err(StartError(format!("duplicate remote {}", remote.named())));
             }
         }

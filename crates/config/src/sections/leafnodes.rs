@@ -188,9 +188,7 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
         if !remote.credentials.is_empty() && remote.nkey.is_some() {
             f.error(place, "Remote leafnode can not have both creds and nkey defined");
         }
-        let is_same =
-            |other: &Remote| other.urls == remote.urls && other.local_account() == remote.local_account();
-        if !remote.urls.is_empty() && remotes.iter().any(is_same) {
+        if !remote.urls.is_empty() && remotes.iter().any(|other| remote.is_duplicate_of(other)) {
             // nats-server names the place of the key that it has read last.
             let last = map.iter().last().map_or(item, |(_, inner)| inner);
             f.error(last, format!("duplicate remote {}", remote.named()));

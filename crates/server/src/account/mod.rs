@@ -21,7 +21,6 @@ use crate::gateway;
 use crate::leaf::interest::Leafs;
 use crate::route::interest::Interest;
 use crate::router::lane::Count;
-use crate::router::lane::Lane;
 use crate::router::sub::{Sub, SubRef};
 use answers::Answers;
 use elsewhere::Elsewhere;
@@ -192,13 +191,6 @@ impl Account {
         self.mappings.store(Arc::clone(&mappings));
         self.mapped.store(any, Ordering::Relaxed);
         self.leafs.map(&mappings);
-    }
-
-    /// Applies the mappings to `subject`, in the cluster of the server of `lane`.
-    pub(crate) fn mapped(&self, subject: &[u8], lane: &mut Lane) -> Option<Vec<u8>> {
-        let mappings = self.mappings()?;
-        let mapping = mappings.iter().find(|mapping| mapping.matches(subject))?;
-        lane.map(mapping, subject)
     }
 
     /// Whether `subject` has interest; with `group` in that queue group. Reply subjects for other accounts have

@@ -105,7 +105,10 @@ impl Guest {
     ) -> Option<Cow<'a, [u8]>> {
         let session = &mut self.session;
         session.count.add(body.len());
-        let subject = session.map(subject).map_or(Cow::Borrowed(subject), Cow::Owned);
+        let subject = session
+            .lane
+            .mapped(subject)
+            .map_or(Cow::Borrowed(subject), Cow::Owned);
         if let Err(error) = session.check_publish(&subject, None) {
             session.refuse(&error);
             return None;

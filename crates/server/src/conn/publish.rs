@@ -28,7 +28,7 @@ impl Session {
             from: Some(&conn),
             ..Routed::default()
         };
-        let mapped = self.map(publish.subject);
+        let mapped = self.lane.mapped(publish.subject);
         let mut changed = None;
         if message.headers_len > 0 {
             let account = self.lane.account.trace.load().is_some();
@@ -118,13 +118,6 @@ impl Session {
             }
         };
         verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.may_answer(subject))
-    }
-
-    /// The subject that the account's mappings turn it into.
-    pub(super) fn map(&mut self, subject: &[u8]) -> Option<Vec<u8>> {
-        let mappings = self.lane.account.mappings()?;
-        let mapping = mappings.iter().find(|m| m.matches(subject))?;
-        self.lane.map(mapping, subject)
     }
 
     /// Tells the publisher that there are no responders, by its own subscription only.

@@ -311,8 +311,7 @@ impl Task {
             return self.violated("Publish to", "Publish", subject);
         }
         self.leaf.account.leafs.received.add_one(message.body.len());
-        let account = Arc::clone(&self.lane.account);
-        let mapped = account.mapped(subject, &mut self.lane);
+        let mapped = self.lane.mapped(subject);
         let mut routed = routed(message, shared, Via::Leaf(&self.leaf));
         self.lane.note_asker(&mut routed);
         let Some(to) = &mapped else {

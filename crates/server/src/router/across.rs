@@ -204,7 +204,8 @@ impl Lane {
         }
         let import = &service.import;
         let there = import.target(to);
-        let mapped = service.exporter.mapped(&there, self);
+        let mappings = service.exporter.mappings();
+        let mapped = mappings.and_then(|mappings| self.map(&mappings, &there));
         let there = mapped.map_or(there, Cow::Owned);
         let before = message.crossed;
         let first = before.and_then(|crossed| crossed.asker);

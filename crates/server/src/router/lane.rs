@@ -74,8 +74,15 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// The subject that `mapping` turns `subject` into in this server's cluster; `None` keeps it.
-    pub(crate) fn map(&mut self, mapping: &Mapping, subject: &[u8]) -> Option<Vec<u8>> {
+    /// Applies the mappings of the lane's account to `subject`; `None` if none applies.
+    pub(crate) fn mapped(&mut self, subject: &[u8]) -> Option<Vec<u8>> {
+        let mappings = self.account.mappings()?;
+        self.map(&mappings, subject)
+    }
+
+    /// Applies the first of `mappings` that matches `subject`, with the destinations for this server's cluster.
+    pub(crate) fn map(&mut self, mappings: &[Mapping], subject: &[u8]) -> Option<Vec<u8>> {
+        let mapping = mappings.iter().find(|mapping| mapping.matches(subject))?;
         // The name takes a lock and a copy.
         let cluster = mapping.names_clusters().then(|| self.server.cluster_name());
         mapping.apply(subject, &cluster.unwrap_or_default(), &mut || self.random())

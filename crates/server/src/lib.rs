@@ -9,6 +9,7 @@
 //! [`main`] is the whole program; the ways a message takes are in `crates/README.md`.
 
 mod account;
+mod admission;
 mod banner;
 mod callout;
 mod clock;

@@ -9,7 +9,7 @@ use natterjack_proto::Connect;
 use super::CloseReason;
 use super::login::{Asked, Cause, PendingLogin};
 use super::session::Session;
-use super::token::Leave;
+use super::token::LoginEnd;
 use crate::callout::Inquiry;
 use crate::callout::applicant::{Applicant, approved, home};
 use crate::system;
@@ -84,7 +84,7 @@ impl Session {
 
     /// Logs the client in to the account and with the permissions that the service in `account` chose.
     fn approve(&mut self, approval: Approval, account: &str, mut connect: Connect, cause: Cause) {
-        self.leave = approval.expires.map(Leave::at);
+        self.login_end = approval.expires.map(LoginEnd::at);
         self.admission = None;
         // The client's own words are kept for the next question; others see the service's version of them.
         let presented = connect.clone();

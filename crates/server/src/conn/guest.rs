@@ -144,8 +144,8 @@ impl Guest {
     pub(crate) fn deadline(&self) -> u64 {
         let session = &self.session;
         let mut deadline = session.auth_deadline.unwrap_or(u64::MAX);
-        if let Some(leave) = session.leave {
-            deadline = deadline.min(leave.at);
+        if let Some(end) = session.login_end {
+            deadline = deadline.min(end.at);
         }
         if let Some(since) = session.conn.outbound.blocked_since() {
             let waited = u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX);
@@ -165,7 +165,7 @@ impl Guest {
                 CloseReason::AuthenticationTimeout,
             );
         }
-        session.leave_in_time(now);
+        session.close_if_expired(now);
         let limit = u128::from(session.live.options.limits.write_deadline_ns);
         let blocked = session.conn.outbound.blocked_since();
         if blocked.is_some_and(|since| since.elapsed().as_nanos() > limit) {

@@ -12,7 +12,7 @@ use natterjack_proto::{ClientOp, ClientParser, Connect, ParseError, ServerError,
 
 use super::keepalive::Keepalive;
 use super::login::PendingLogin;
-use super::token::Leave;
+use super::token::LoginEnd;
 use super::{CloseReason, Conn};
 use crate::live::Live;
 use crate::router::lane::{Count, Lane};
@@ -55,7 +55,7 @@ pub(super) struct Session {
     /// Whether it connected directly or through a proxy.
     pub(super) passage: Passage,
     /// When its token expires.
-    pub(super) leave: Option<Leave>,
+    pub(super) login_end: Option<LoginEnd>,
     /// Nonce that the client signs; empty when no user has a key.
     pub(super) nonce: String,
     /// The configuration and user directory this session uses.
@@ -93,7 +93,7 @@ impl Session {
             admission: None,
             fetched: None,
             passage: Passage::default(),
-            leave: None,
+            login_end: None,
             nonce: if nonce {
                 natterjack_auth::nkey::nonce(rand::random())
             } else {

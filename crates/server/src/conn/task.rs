@@ -116,8 +116,8 @@ impl Task {
         if let Some(auth) = session.auth_deadline {
             deadline = deadline.min(auth);
         }
-        if let Some(leave) = session.leave {
-            deadline = deadline.min(leave.at);
+        if let Some(end) = session.login_end {
+            deadline = deadline.min(end.at);
         }
         if let Some(since) = session.conn.outbound.blocked_since() {
             let waited = u64::try_from(since.elapsed().as_nanos()).unwrap_or(u64::MAX);
@@ -139,7 +139,7 @@ impl Task {
             let error = natterjack_proto::ServerError::AuthenticationTimeout;
             session.end(Some(&error), CloseReason::AuthenticationTimeout);
         }
-        session.leave_in_time(now);
+        session.close_if_expired(now);
         if let Some(since) = session.conn.outbound.blocked_since()
             && since.elapsed().as_nanos() > u128::from(session.live.options.limits.write_deadline_ns)
         {

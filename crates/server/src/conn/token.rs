@@ -1,36 +1,34 @@
 //! Login by token in operator mode. `natterjack_auth::jwt` decides who may log in, and for how long.
 
 use std::sync::Arc;
-
 use std::sync::atomic::Ordering;
 
-use natterjack_auth::jwt::callout::{self, Service};
+use natterjack_auth::jwt::callout::Service;
 use natterjack_auth::jwt::{Admission, Entry, Expiry, Moment, Presented, Refusal, Trust};
 use natterjack_proto::{Connect, ServerError};
 
 use super::CloseReason;
 use super::login::{Asked, Cause, PendingLogin};
 use super::session::Session;
+use crate::admission::{deny_callout_subject, expired, max_payload, max_subscriptions, time_left};
 use crate::operator::Fetched;
 use crate::{clock, operator};
 
-/// When a client's token expires, monotonic nanoseconds, and the error it gets then.
+/// End of a client's login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Leave {
+pub(super) struct LoginEnd {
+    /// Monotonic nanoseconds.
     pub(super) at: u64,
-    of_account: bool,
+    expiry: Expiry,
 }
 
-impl Leave {
-    /// The end that `expiry` says.
+impl LoginEnd {
+    /// Converts `expiry` to the monotonic clock.
     pub(super) fn at(expiry: Expiry) -> Self {
-        let left_ns = expiry
-            .at_s
-            .saturating_mul(1_000_000_000)
-            .saturating_sub(clock::wall().0);
+        let left_ns = time_left(expiry).and_then(|left| u64::try_from(left.as_nanos()).ok());
         Self {
-            at: clock::mono().saturating_add(u64::try_from(left_ns).unwrap_or(0)),
-            of_account: expiry.of_account,
+            at: clock::mono().saturating_add(left_ns.unwrap_or(0)),
+            expiry,
         }
     }
 }
@@ -55,16 +53,13 @@ impl Session {
                 let service = Service::OfAccount(Arc::clone(&admission.tenant));
                 self.ask_service(service, Some(&admission), connect, cause);
             }
-            Ok(Entry::Admitted(mut admission)) => {
-                if admission.tenant.has_callout() {
-                    let permissions = callout::without_asking(admission.identity.permissions.as_deref());
-                    admission.identity.permissions = Some(Arc::new(permissions));
-                }
+            Ok(Entry::Admitted(admission)) => {
+                let admission = deny_callout_subject(admission);
                 let other = |known: &Arc<Admission>| !known.has_same_scope(&admission);
                 if cause == Cause::Reload && known.is_some_and(other) {
                     return self.conn.close(CloseReason::AuthenticationFailure);
                 }
-                self.leave = admission.expires.map(Leave::at);
+                self.login_end = admission.expires.map(LoginEnd::at);
                 let identity = admission.identity.clone();
                 self.admission = Some(Arc::new(admission));
                 self.conn.facts.lock().admission.clone_from(&self.admission);
@@ -116,16 +111,10 @@ impl Session {
     }
 
     /// Closes the connection of a client whose user or account token has expired.
-    pub(super) fn leave_in_time(&mut self, now: u64) {
-        let Some(leave) = self.leave.take_if(|leave| leave.at <= now) else {
-            return;
-        };
-        let error = if leave.of_account {
-            ServerError::AccountAuthenticationExpired
-        } else {
-            ServerError::UserAuthenticationExpired
-        };
-        self.end(Some(&error), CloseReason::AuthenticationExpired);
+    pub(super) fn close_if_expired(&mut self, now: u64) {
+        if let Some(end) = self.login_end.take_if(|end| end.at <= now) {
+            self.end(Some(&expired(end.expiry)), CloseReason::AuthenticationExpired);
+        }
     }
 
     /// Applies the limits of user and account; a client that has as many subscriptions as it may have is disconnected, as in
@@ -147,22 +136,16 @@ impl Session {
     /// Largest message the client may publish, bytes.
     pub(super) fn max_payload(&self) -> usize {
         let server = self.live.options.limits.max_payload_bytes;
-        let account = self.lane.account.limits.lock().max_payload;
-        let Some(admission) = &self.admission else {
-            return account.unwrap_or(server);
-        };
-        let own = admission.max_payload.and_then(|most| usize::try_from(most).ok());
-        account.into_iter().chain(own).fold(server, usize::min)
+        let account = &self.lane.account;
+        if self.admission.is_none() {
+            return account.limits.lock().max_payload.unwrap_or(server);
+        }
+        max_payload(server, account, self.admission.as_deref())
     }
 
     /// Most subscriptions the client may have.
     pub(super) fn max_subscriptions(&self) -> Option<u64> {
-        let server = Some(self.server.options.limits.max_subscriptions).filter(|most| *most > 0);
-        let account = self.lane.account.limits.lock().max_subscriptions;
-        let own = self
-            .admission
-            .as_ref()
-            .and_then(|admission| admission.max_subscriptions);
-        account.or(server).into_iter().chain(own).min()
+        let server = self.server.options.limits.max_subscriptions;
+        max_subscriptions(server, &self.lane.account, self.admission.as_deref())
     }
 }

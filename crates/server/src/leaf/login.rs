@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use natterjack_auth::jwt::callout::{Decider, Service, without_asking};
+use natterjack_auth::jwt::callout::{Decider, Service};
 use natterjack_auth::jwt::{Admission, Entry, Moment, Presented, Refusal};
 use natterjack_auth::{Credentials, Directory, GLOBAL_ACCOUNT, Identity, Login, User};
 use natterjack_config::leafnodes;
@@ -10,6 +10,7 @@ use natterjack_proto::Connect;
 use natterjack_proto::leaf::LeafConnect;
 
 use super::LeafNodes;
+use crate::admission::deny_callout_subject;
 use crate::callout::applicant::{Applicant, Rejection, approved};
 use crate::conn::Conn;
 use crate::live::Live;
@@ -112,7 +113,7 @@ impl LeafLogin<'_> {
                 self.by_service(service, Some(&admission), client).await
             }
             Entry::Admitted(admission) => {
-                let admission = kept_from_asking(admission);
+                let admission = deny_callout_subject(admission);
                 let identity = admission.identity.clone();
                 self.conn.facts.lock().admission = Some(Arc::new(admission));
                 Some(identity)
@@ -205,15 +206,6 @@ impl LeafLogin<'_> {
             }
         }
     }
-}
-
-/// Denies the subject of the auth callout, if the account has one.
-pub(super) fn kept_from_asking(mut admission: Admission) -> Admission {
-    if admission.tenant.has_callout() {
-        let permissions = without_asking(admission.identity.permissions.as_deref());
-        admission.identity.permissions = Some(Arc::new(permissions));
-    }
-    admission
 }
 
 /// The token and signature in `client`, the `CONNECT` of the leaf node on `conn`.

@@ -19,6 +19,7 @@ use super::errors::{log_error, loop_detected, pause_after};
 use super::link::{Leaf, LeafSub};
 use super::rules::{LOOP, Rules, Side, apart};
 use crate::account::Account;
+use crate::admission::{max_payload, max_subscriptions};
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, Kind};
 use crate::router::lane::Lane;
@@ -272,21 +273,20 @@ impl Task {
 
     /// Whether a leaf node has as many subscriptions as its server, account and token allow.
     fn has_most_subscriptions(&self) -> bool {
-        let server = Some(self.server.options.limits.max_subscriptions).filter(|most| *most > 0);
-        let account = self.lane.account.limits.lock().max_subscriptions;
-        let own = self.admission.as_ref().and_then(|own| own.max_subscriptions);
-        let most = account.or(server).into_iter().chain(own).min();
+        let server = self.server.options.limits.max_subscriptions;
+        let most = max_subscriptions(server, &self.lane.account, self.admission.as_deref());
         !self.leaf.is_spoke && most.is_some_and(|most| self.subs.len() as u64 >= most)
     }
 
     /// Refuses a message of a leaf node that is larger than its server, account or token allows.
     fn check_size(&self, len: usize) -> Result<(), Refused> {
+        // The limits do not apply to a hub's messages.
+        if self.leaf.is_spoke {
+            return Ok(());
+        }
         let server = self.server.live.load().options.limits.max_payload_bytes;
-        let account = self.lane.account.limits.lock().max_payload;
-        let own = self.admission.as_ref().and_then(|own| own.max_payload);
-        let own = own.and_then(|most| usize::try_from(most).ok());
-        let most = account.into_iter().chain(own).fold(server, usize::min);
-        if self.leaf.is_spoke || len <= most {
+        let most = max_payload(server, &self.lane.account, self.admission.as_deref());
+        if len <= most {
             return Ok(());
         }
         let label = self.link.conn.label();

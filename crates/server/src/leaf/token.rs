@@ -5,11 +5,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_auth::jwt::{Admission, Expiry, Moment, Refusal};
+use natterjack_auth::jwt::{Admission, Moment, Refusal};
 use natterjack_proto::ServerError;
 use tokio::time::timeout;
 
-use super::login::{kept_from_asking, presented};
+use super::login::presented;
+use crate::admission::{deny_callout_subject, expired, time_left};
 use crate::clock;
 use crate::conn::{CloseReason, Conn};
 use crate::server::Server;
@@ -45,20 +46,10 @@ async fn end(server: &Server, conn: &Conn, nonce: &str) -> End {
             Err(end) => return end,
         };
         let expires = known.as_ref().map_or(approved_until, |known| known.expires);
-        match expires.map_or(Ok(WAIT_MAX), left) {
+        match expires.map_or(Ok(WAIT_MAX), |expiry| time_left(expiry).ok_or(expiry)) {
             Ok(left) => drop(timeout(left.min(WAIT_MAX), changed).await),
-            Err(error) => return (error, CloseReason::AuthenticationExpired),
+            Err(expiry) => return (expired(expiry), CloseReason::AuthenticationExpired),
         }
-    }
-}
-
-/// Time until `expiry`, or the error once it has passed.
-fn left(expiry: Expiry) -> Result<Duration, ServerError> {
-    let at_ns = expiry.at_s.saturating_mul(1_000_000_000);
-    match u64::try_from(at_ns.saturating_sub(clock::wall().0)) {
-        Ok(left_ns) => Ok(Duration::from_nanos(left_ns)),
-        Err(_) if expiry.of_account => Err(ServerError::AccountAuthenticationExpired),
-        Err(_) => Err(ServerError::UserAuthenticationExpired),
     }
 }
 
@@ -75,7 +66,7 @@ fn renewed(server: &Server, conn: &Conn, nonce: &str, known: Arc<Admission>) -> 
         known.has_same_scope(fresh) && known.identity.permissions == fresh.identity.permissions
     };
     let fresh = trust.login(&presented, &Moment::at(clock::unix_s(), &clock::second_of_day));
-    match fresh.map(kept_from_asking) {
+    match fresh.map(deny_callout_subject) {
         Ok(admission) if is_same(&admission) => Ok(Arc::new(admission)),
         Err(Refusal::Revoked) => Err((
             ServerError::UserAuthenticationRevoked,

@@ -1,0 +1,52 @@
+//! Rules of a login that clients and leaf nodes share: limits, expiry, and the subject of the auth callout. Closes no
+//! connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_auth::jwt::{Admission, Expiry, callout};
+use natterjack_proto::ServerError;
+
+use crate::account::Account;
+use crate::clock;
+
+/// Denies the subject of the auth callout, if the account has one.
+pub(crate) fn deny_callout_subject(mut admission: Admission) -> Admission {
+    if admission.tenant.has_callout() {
+        let permissions = callout::without_asking(admission.identity.permissions.as_deref());
+        admission.identity.permissions = Some(Arc::new(permissions));
+    }
+    admission
+}
+
+/// Time until `expiry`; `None` once it has passed.
+pub(crate) fn time_left(expiry: Expiry) -> Option<Duration> {
+    let at_ns = expiry.at_s.saturating_mul(1_000_000_000);
+    let left_ns = u64::try_from(at_ns.saturating_sub(clock::wall().0)).ok()?;
+    Some(Duration::from_nanos(left_ns))
+}
+
+/// The error for a connection whose `expiry` has passed.
+pub(crate) const fn expired(expiry: Expiry) -> ServerError {
+    if expiry.of_account {
+        ServerError::AccountAuthenticationExpired
+    } else {
+        ServerError::UserAuthenticationExpired
+    }
+}
+
+/// Largest message that the server's limit, the account and the token all allow, bytes.
+pub(crate) fn max_payload(of_server: usize, account: &Account, token: Option<&Admission>) -> usize {
+    let of_account = account.limits.lock().max_payload;
+    let of_token = token.and_then(|token| usize::try_from(token.max_payload?).ok());
+    of_account.into_iter().chain(of_token).fold(of_server, usize::min)
+}
+
+/// Most subscriptions of one connection. The account's limit replaces the server's, where 0 is unlimited; the token can
+/// only lower it.
+pub(crate) fn max_subscriptions(of_server: u64, account: &Account, token: Option<&Admission>) -> Option<u64> {
+    let of_server = Some(of_server).filter(|most| *most > 0);
+    let of_account = account.limits.lock().max_subscriptions;
+    let of_token = token.and_then(|token| token.max_subscriptions);
+    of_account.or(of_server).into_iter().chain(of_token).min()
+}

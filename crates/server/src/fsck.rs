@@ -12,7 +12,7 @@ use data_encoding::BASE64;
 use natterjack_jetstream::meta::{Assignment, LocalEntry, META_GROUP, Meta};
 use natterjack_jsapi::GoTime;
 use natterjack_store::fsck::{self, Content, Exported, Report};
-use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView};
+use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView, stream_folder};
 
 use crate::jetstream::misplaced;
 
@@ -161,7 +161,7 @@ impl Listing {
     fn check_folders(&self, root: &Path) -> Vec<String> {
         let mut damage = Vec::new();
         for stream in misplaced::file_streams(&self.meta) {
-            let folder = misplaced::folder_of(root, stream.group);
+            let folder = stream_folder(root, stream.group);
             let journaled = self.journaled.get(&stream.group);
             // A power cut may take the folder of a new stream, and then the journal has every message.
             if folder.is_dir() || journaled.is_some_and(|journaled| journaled.is_whole(stream)) {

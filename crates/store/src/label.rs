@@ -14,6 +14,13 @@ const MAGIC: [u8; 8] = *b"NJLABL01";
 /// Its name in the stream's folder.
 const NAME: &str = "LABEL";
 
+/// Reads the owner's text from the label in a stream's `folder`, without opening the stream, which would apply the journal
+/// to the folder. `None` if the label is missing, damaged or encrypted.
+#[must_use]
+pub fn read_plain_label(disk: &dyn Disk, folder: &Path) -> Option<Bytes> {
+    Label::read(disk, None, folder).map(|label| label.text)
+}
+
 /// Content of the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Label {

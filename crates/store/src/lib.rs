@@ -62,13 +62,14 @@ pub use figures::StoreStats;
 pub use group::Log;
 pub use ids::{GroupId, LogIndex, Seq};
 pub use journal::{AppendError, Completion, JournalStats, SyncMode};
+pub use label::read_plain_label;
 pub use log::{Snapshot, Storage, StreamOptions, accounted};
 pub use member::{LogBody, LogId, LogRecord, MemberLog};
 pub use memory::MemoryUse;
 pub use record::{Message, NewRecord, RecordView, TTL_NEVER, flags};
 pub use seal::{Cipher, Encryption, Key};
 pub use segment::cursor::Passing;
-pub use store::{Calls, Health, Store, StoreOptions};
+pub use store::{Calls, Health, Store, StoreOptions, stream_folder};
 pub use strays::Stray;
 pub use subjects::SubjectState;
 pub use traits::{

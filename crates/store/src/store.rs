@@ -135,6 +135,12 @@ pub struct Store {
     is_cut: bool,
 }
 
+/// Folder of stream `id` in the store in `root`.
+#[must_use]
+pub fn stream_folder(root: &Path, id: GroupId) -> PathBuf {
+    root.join("streams").join(format!("{:08x}", id.0))
+}
+
 impl Store {
     /// Opens the store in `root`, creates it if missing, and reads its journal.
     ///
@@ -250,7 +256,7 @@ impl Store {
     }
 
     pub(crate) fn stream_dir(&self, id: GroupId) -> PathBuf {
-        self.streams_dir().join(format!("{:08x}", id.0))
+        stream_folder(&self.root, id)
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {

@@ -7,12 +7,9 @@ use std::sync::atomic::Ordering;
 
 use natterjack_jetstream::meta::{Assignment, Meta};
 use natterjack_jsapi::stream::Storage;
-use natterjack_store::GroupId;
+use natterjack_store::{OsDisk, read_plain_label, stream_folder};
 
 use super::{JetStream, strays};
-
-/// Magic of an unencrypted label file.
-const LABEL_MAGIC: &[u8] = b"NJLABL01";
 
 /// A listed stream's folder whose label names another stream.
 #[derive(Debug)]
@@ -38,11 +35,6 @@ impl fmt::Display for Misplaced {
     }
 }
 
-/// Folder of stream `group` in the store in `root`.
-pub(crate) fn folder_of(root: &Path, group: GroupId) -> PathBuf {
-    root.join("streams").join(format!("{:08x}", group.0))
-}
-
 /// Listed streams that have their messages in files and are not replicas.
 pub(crate) fn file_streams(meta: &Meta) -> impl Iterator<Item = &Assignment> {
     let is_replica = |stream: &Assignment| meta.replicas().any(|(_, local)| local == stream.group);
@@ -53,9 +45,8 @@ pub(crate) fn file_streams(meta: &Meta) -> impl Iterator<Item = &Assignment> {
 /// Finds misplaced folders in the store in `root`. A missing, damaged or encrypted label proves nothing.
 pub(crate) fn find(root: &Path, meta: &Meta) -> Vec<Misplaced> {
     let check = |listed: &Assignment| {
-        let folder = folder_of(root, listed.group);
-        let file = std::fs::read(folder.join("LABEL")).ok()?;
-        let (_, labelled) = strays::read_label(label_text(&file)?)?;
+        let folder = stream_folder(root, listed.group);
+        let (_, labelled) = strays::read_label(&read_plain_label(&OsDisk, &folder)?)?;
         (!strays::is_same(listed, &labelled)).then(|| Misplaced {
             folder,
             listed: listed.clone(),
@@ -63,19 +54,6 @@ pub(crate) fn find(root: &Path, meta: &Meta) -> Vec<Misplaced> {
         })
     };
     file_streams(meta).filter_map(check).collect()
-}
-
-/// The server's text in an intact label file, see the store's `FORMAT.md`. The store gives out a listed stream's label only
-/// after opening the stream, which already applies the journal to the folder.
-fn label_text(file: &[u8]) -> Option<&[u8]> {
-    let (head, rest) = file.split_first_chunk::<16>()?;
-    let (checksum, content) = rest.split_first_chunk::<8>()?;
-    let mut crc = flate2::Crc::new();
-    crc.update(head);
-    crc.update(content);
-    let is_intact = head.starts_with(LABEL_MAGIC) && u64::from(crc.sum()) == u64::from_le_bytes(*checksum);
-    // The text follows the disowned mark (1 byte) and its own length (4).
-    content.get(5..).filter(|_| is_intact)
 }
 
 impl JetStream {

@@ -61,7 +61,7 @@ pub fn export(
     let streams: BTreeSet<GroupId> = numbers(disk.as_ref(), &root.join("streams"))?;
     let asides = quarantined::streams(disk.as_ref(), root)?;
     for group in streams {
-        let dir = root.join("streams").join(format!("{:08x}", group.0));
+        let dir = crate::stream_folder(root, group);
         let mut exporter = Exporter::new(group, each);
         match Checkpoint::read(disk.as_ref(), vault, &dir)?.newest {
             Some(checkpoint) => exporter.segments(disk.as_ref(), &pool, &dir, &checkpoint)?,

@@ -29,8 +29,8 @@ pub(in crate::jetstream) fn answer(
     body: Vec<u8>,
 ) -> Option<String> {
     owner.group.consumers().lookup(consumer)?;
-    let kind = ApiCall::parse(&rest)?.response();
-    let is_unpin = rest.starts_with("CONSUMER.UNPIN.");
+    let call = ApiCall::parse(&rest)?;
+    let (kind, is_unpin) = (call.response(), matches!(call, ApiCall::ConsumerUnpin { .. }));
     let asked = Asked {
         account: Arc::clone(account),
         request: Request::passed_on(rest, body),

@@ -235,7 +235,7 @@ impl Wire {
                 }
                 continue;
             }
-            // One pass over the line: the generator must not be what is measured.
+            // One pass over the line, so that the generator is not the bottleneck.
             let mut blanks = [0; BLANKS_MAX];
             let mut words = 1;
             for (place, at) in blanks.iter_mut().zip(memchr::memchr_iter(b' ', line)) {

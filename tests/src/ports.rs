@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::Outcome;
 
-/// Ports that the system gives to nobody who asks for any: servers that do would be given one that was looked at and let go.
+/// First port of a range that the system does not assign for port 0. Otherwise another server could get a port between its
+/// probe and its use.
 const FIRST: u32 = 10_000;
 const COUNT: u32 = 20_000;
 

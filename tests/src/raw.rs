@@ -1,5 +1,5 @@
-//! A TCP connection that sends exactly what it is told, and bytes from a seed.
-//! Never parses what the server says beyond lines and never answers by itself.
+//! A TCP connection that sends exactly the given bytes, or bytes from a seed. Parses the server's output into lines only,
+//! and never answers by itself.
 
 use crate::{Outcome, within};
 use async_nats::Client;

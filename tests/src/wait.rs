@@ -9,7 +9,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// How often a condition is looked at again.
+/// Time between two checks of a condition.
 const PROBE_PERIOD: Duration = Duration::from_millis(10);
 
 /// Longest time of a test unless it says otherwise.

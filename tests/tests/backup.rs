@@ -103,7 +103,7 @@ fn each_step_of_a_backup_has_an_advisory() -> Outcome {
         let told = ("DELETED.S stream_action".to_owned(), action("delete"));
         assert_eq!(advised(&mut heard).await?, told);
 
-        // Half an archive, or none, is answered like one that was taken, but no stream is made.
+        // A truncated or empty archive is answered like an accepted one, but creates no stream.
         for (bad, text) in [
             (&[][..], "restore failed: EOF"),
             (&archive[..archive.len() / 2], "restore failed: s2: corrupt input"),

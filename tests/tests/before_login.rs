@@ -1,4 +1,4 @@
-//! The cost of those who have not logged in, on every port.
+//! Resources that connections may use before login, on every port.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Clients of core NATS: who may connect, what they may send, and what becomes of slow or broken ones.
+//! Clients of core NATS: limits on connections and input, and the handling of slow or broken clients.
 
 mod advisories_access;
 mod auth;

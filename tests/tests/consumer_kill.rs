@@ -338,7 +338,7 @@ async fn kill_under_load(server: &mut Server, origins: &[Origin], members: &[Mem
     server.kill().await
 }
 
-/// Holds what the server says of each consumer against what was confirmed.
+/// Compares the server's state of each consumer with the confirmed acknowledgements.
 async fn check_state(js: &Context, origins: &[Origin], members: &[Member]) -> Outcome {
     for member in members.iter().filter(|m| m.way != Way::Unanswered) {
         let stored = origins[member.origin].stored.borrow().clone();

@@ -1,5 +1,5 @@
-//! A flipped bit in a stored message: it costs that message, everybody who asks gets an error, and what can be read can be taken
-//! out. Never damages more than one place at a time.
+//! A flipped bit in a stored message loses that message only: requests for it get an error, and the rest can be exported.
+//! Never damages more than one place at a time.
 
 use async_nats::jetstream::stream::{Config, Stream};
 use natterjack_tests::{Outcome, Server, api, eventually, finish, is_original, server_binary};

@@ -147,7 +147,7 @@ fn messages_cross_once_to_each_of_three_clusters() -> Outcome {
                 (first, "a2", "A"),
                 (second.clone(), "b1", "B"),
                 (second.clone(), "b2", "B"),
-                // It is told of B by A only.
+                // It learns of B only through A.
                 (second, "c1", "C"),
             ];
             let servers = clusters(&members, ACCOUNTS, "").await?;

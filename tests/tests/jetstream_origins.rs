@@ -244,7 +244,7 @@ fn origins_behind_a_bridge_are_copied_while_it_runs() -> Outcome {
         client.request("o.1", "more".into()).await?;
         until_held(&client, "M", (21, 21)).await?;
         until_held(&client, "S", (11, 11)).await?;
-        // Nobody is there who could bring the server's question to the origin; what is missed then comes later.
+        // No program forwards the server's request to the origin now; the missed messages arrive later.
         program.abort();
         server.kill().await?;
         server.restart().await?;

@@ -1,5 +1,5 @@
-//! Bounds on what waits for a stream and for the API, where a configuration sets them: what is refused, and who hears of it.
-//! Never tests the limits on what a stream keeps.
+//! Configured bounds on the queues of a stream and of the API: which messages are refused, and how that is reported. Never
+//! tests the limits on what a stream keeps.
 
 use async_nats::jetstream::stream::Config;
 use async_nats::{Client, ConnectOptions};

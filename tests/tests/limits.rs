@@ -14,7 +14,7 @@ fn unauthenticated_connections_are_limited() -> Outcome {
         let stranger = RawConnection::open(server.address()).await?;
         let mut refused = RawConnection::open(server.address()).await?;
         assert_eq!(refused.until_closed().await?, FULL);
-        // Whoever says who it is makes room, and so does whoever goes.
+        // A connection frees its slot by logging in or by closing.
         known.send(CONNECT).await?;
         assert_eq!(known.line().await?, "PONG");
         let mut next = RawConnection::open(server.address()).await?;

@@ -1,4 +1,4 @@
-//! Trusted proxies: who must come through one, and who is believed to be one. All of it holds for nats-server as well.
+//! Trusted proxies: which users need one, and which connections count as one. All of it holds for nats-server as well.
 
 use data_encoding::BASE64URL_NOPAD;
 use natterjack_tests::{Outcome, RawConnection, Server, run};

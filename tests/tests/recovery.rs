@@ -112,7 +112,7 @@ async fn streams_copied_back_alone_are_taken_back() -> Outcome {
         log.contains("Stream '$G > S' with 40 messages was in the store"),
         "{log}"
     );
-    // From then on it is known.
+    // The stream is listed from then on.
     server.kill().await?;
     server.restart().await?;
     let client = server.client().await?;

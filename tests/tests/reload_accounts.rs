@@ -98,7 +98,7 @@ fn streams_rest_while_their_account_has_no_jetstream() -> Outcome {
         assert!(is_deserted(&js, "file").await?);
         let refused = js.query_account().await.unwrap_err();
         assert!(format!("{refused:?}").contains("10039"), "{refused:?}");
-        // It rests across a restart as well.
+        // JetStream stays disabled for the account across a restart.
         server.reconfigure(&with("disabled"));
         server.restart().await?;
         let js = jetstream(&server, "A").await?;

@@ -18,7 +18,7 @@ async fn page(server: &Server, path: &str) -> Outcome<Value> {
     Ok(serde_json::from_str(body)?)
 }
 
-/// Sends to somebody who does not read until the server has sent it away; what the event of that says.
+/// Floods a client that does not read until the server disconnects it; returns the event about that.
 async fn flood(server: &Server) -> Outcome<Value> {
     let login = r#"{"verbose":false,"user":"s","pass":"s"}"#;
     let mut admin = RawConnection::connect(server.address(), login).await?;

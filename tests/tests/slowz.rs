@@ -1,4 +1,4 @@
-//! `/slowz`: who is slow or stalled, for as long as that is so.
+//! `/slowz` lists clients while they are slow or stalled.
 
 use std::time::Duration;
 

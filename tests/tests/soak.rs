@@ -223,7 +223,7 @@ fn slow_consumers_are_harmless() -> Outcome {
     })
 }
 
-/// Connections of every kind at once: who listens and stops, who comes and goes, who does not read.
+/// Connections of every kind at once: they subscribe and unsubscribe, connect and close, or do not read.
 struct Churn {
     server: Server,
     admin: RawConnection,

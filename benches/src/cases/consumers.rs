@@ -66,7 +66,7 @@ pub(super) fn push(server: &Server) -> Result<Sample> {
 pub(super) fn filtered(server: &Server, load: &Load, count: usize) -> Result<Sample> {
     let mut wire = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{FILE}"))?;
     for n in 0..count {
-        // Only a literal subscription counts as somebody who listens.
+        // Only a literal subscription counts as interest.
         wire.send(format!("SUB deliver.{n} 2{n}\r\n").as_bytes())?;
         let fields = format!(
             "\"deliver_subject\":\"deliver.{n}\",\"ack_policy\":\"none\",\"filter_subject\":\"bench.{n}\""

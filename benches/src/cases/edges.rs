@@ -1,4 +1,5 @@
-//! Messages by WebSocket, by MQTT, between a hub and its leaf node, and between clusters. What is sent is made before, so that the servers do the work.
+//! Messages by WebSocket, by MQTT, between a hub and its leaf node, and between clusters. The bytes to send are prepared in
+//! advance, so that the servers are measured and not the generator.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

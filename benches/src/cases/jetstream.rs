@@ -223,7 +223,7 @@ fn read_all(wire: &mut Wire, consumer: &str, acks: bool) -> Result<()> {
     wire.sync()
 }
 
-/// One message on each of many subjects: what is of interest is the memory.
+/// Publishes one message on each of many subjects, to measure memory.
 pub(super) fn distinct(server: &Server, load: &Load) -> Result<Sample> {
     let mut wire = with_stream(server, "\"subjects\":[\"bench.>\"]")?;
     let meter = Meter::start(server);

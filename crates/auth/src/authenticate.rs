@@ -14,7 +14,7 @@ pub const SYSTEM_ACCOUNT: &str = "$SYS";
 /// A configured user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct User {
-    /// User name; empty for one that is known by its key.
+    /// User name; empty for an nkey user.
     pub name: String,
     /// Public key `U…` of a user that signs instead of having a password.
     pub nkey: Option<String>,
@@ -28,7 +28,7 @@ pub struct User {
     pub connection_types: Vec<String>,
 }
 
-/// Everybody who may connect.
+/// The users and credentials that may connect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Directory {
     /// Users by name.

@@ -1,4 +1,4 @@
-//! Comparing what a client presents with what is configured, in constant time; bcrypt hashes are recognised by prefix.
+//! Compares a client's password with the configured one in constant time. Recognises bcrypt hashes by their prefix.
 
 /// Prefixes of bcrypt hashes.
 const BCRYPT: [&str; 4] = ["$2a$", "$2b$", "$2x$", "$2y$"];

@@ -175,7 +175,7 @@ mod tests {
         let moved = moves(groups);
         assert_eq!(moved.len(), 4);
         assert_eq!(moved.iter().filter(|(_, _, to)| to == "b").count(), 2);
-        // Nobody who could take it has less to do.
+        // No server that could take the stream has less load.
         assert!(moves(vec![group("S", "a", &["b"]), group("T", "b", &["a"])]).is_empty());
         assert!(
             moves(vec![

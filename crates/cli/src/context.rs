@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::args::Args;
 
-/// Server that is asked when nobody names one.
+/// Default server URL.
 const DEFAULT_SERVER: &str = "nats://127.0.0.1:4222";
 /// Holds the name of the context in use.
 const SELECTED: &str = "context.txt";
 /// Holds the name of the context used before.
 const PREVIOUS: &str = "previous-context.txt";
 
-/// How to connect, and as whom.
+/// Server address and credentials of a connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Context {

@@ -198,7 +198,7 @@ async fn show(session: &Session, store: &Store, name: &str, tries: bool) -> anyh
     if std::env::var_os("NATS_URL").is_some_and(|url| !url.is_empty()) {
         note("NATS_URL is set and goes before the context");
     }
-    // A context may be saved before its server runs; who asks whether it connects wants to know.
+    // A context may be saved before its server runs, so a failed connection is an error only with `--connect`.
     match failure.filter(|_| session.args.on("connect")) {
         Some(error) => Err(error),
         None => Ok(()),

@@ -12,7 +12,7 @@ use crate::view::say;
 
 /// Servers of a cluster at most.
 const SERVERS_MAX: u64 = 9;
-/// How often ports are chosen before it is given up.
+/// Most attempts to find free ports.
 const TRIES: u32 = 3;
 /// Longest wait for the cluster to elect a leader.
 const LEADER: Duration = Duration::from_secs(30);

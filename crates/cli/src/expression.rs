@@ -1,5 +1,5 @@
 //! Expressions of `--expression` and `--filter`, such as `config.max_age > 0 && lower(config.name) matches "^orders"`: the
-//! part of the language of the official tool that compares fields. What a field is not there for is null.
+//! part of the official tool's language that compares fields. A missing field is null.
 
 use anyhow::{Context as _, anyhow, bail};
 use natterjack_jsapi::json::{self, GoFields};
@@ -263,7 +263,7 @@ impl Expression {
         Ok(Self(node))
     }
 
-    /// Whether it is true of `fields`. What is neither true nor false is false.
+    /// Whether the expression is true of `fields`. A value that is not a boolean counts as false.
     pub(crate) fn holds(&self, fields: &Value) -> bool {
         value(&self.0, fields) == true
     }

@@ -1,5 +1,5 @@
-//! Flags that set fields of a configuration. One table a kind of configuration says which flag sets what; only flags that
-//! were given change anything.
+//! Flags that set fields of a configuration. Each kind of configuration has a table that maps flags to fields; only the
+//! flags on the command line change anything.
 
 use anyhow::{Context as _, anyhow};
 use serde_json::{Value, json};

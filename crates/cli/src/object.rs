@@ -244,7 +244,7 @@ impl Store<'_> {
         answer(reply.payload()).map(drop)
     }
 
-    /// Removes chunks nobody needs. What stays behind costs room and nothing else.
+    /// Removes unused chunks. If that fails, they only waste space.
     async fn purge(&self, id: &str) {
         let which = json!({"filter": format!("$O.{}.C.{id}", self.name)});
         drop(

@@ -1,4 +1,4 @@
-//! `traffic`: messages a second, by their purpose, which their subjects tell. Counts what its user may hear.
+//! `traffic`: messages per second, classified by subject. Counts only messages that its user may subscribe to.
 
 use std::collections::VecDeque;
 use std::time::Duration;

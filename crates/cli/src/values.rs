@@ -1,5 +1,5 @@
-//! Values as people type them: numbers, sizes, durations, times, lists. Knows no command; an error says what is wrong with
-//! the value and what would be right.
+//! Parses values as people type them: numbers, sizes, durations, times, lists. Knows no command; an error names the mistake
+//! and the expected form.
 
 use natterjack_jsapi::{GoTime, Nanos};
 

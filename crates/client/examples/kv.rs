@@ -31,7 +31,7 @@ pub(crate) async fn walk(server: &str, out: &mut (dyn Write + Send)) -> Result<(
 
     let revision = settings.create("pond.depth", "1 m").await?;
     settings.update("pond.depth", "2 m", revision).await?;
-    // Somebody who has read the first value does not overwrite the second.
+    // An update based on the first revision cannot overwrite the second.
     match settings.update("pond.depth", "3 m", revision).await {
         Err(UpdateError::WrongRevision) => writeln!(out, "changed meanwhile")?,
         other => return Err(format!("an update was lost: {other:?}").into()),

@@ -148,7 +148,7 @@ pub(crate) fn credentials(who: &str) -> Credentials {
     }
 }
 
-/// Text of an address, whose special characters are written `%40`. What is no such escape stays as it is.
+/// Decodes escapes such as `%40` in a part of an address. Invalid escapes stay as they are.
 fn unescaped(text: &str) -> String {
     let bytes = text.as_bytes();
     let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);

@@ -72,7 +72,7 @@ pub(crate) enum Signer {
     Seed(String),
     /// With a JWT and the seed of its user.
     Jwt { jwt: String, seed: String },
-    /// With what a credentials file holds at the time.
+    /// With a credentials file, read at each login.
     File(PathBuf),
     /// As a function answers.
     Callback(Arc<dyn Fn(Vec<u8>) -> Answer + Send + Sync>),

@@ -303,7 +303,7 @@ impl Client {
         self.ask(message, None).await?.wait(self.request_timeout()).await
     }
 
-    /// Sends a request. The permit, if any, is given back when the answer comes or the wait is given up.
+    /// Sends a request. Releases the permit, if any, when the answer arrives or the caller stops waiting.
     pub(crate) async fn ask(
         &self,
         message: Outgoing<'_>,
@@ -388,8 +388,8 @@ impl Client {
         }
     }
 
-    /// Ends all subscriptions after what the server has sent already, writes what is to be written, and closes. Readers
-    /// get what is queued, then the end. To answer those messages first, use [`Subscription::drain`] before.
+    /// Unsubscribes from everything, receives the messages already sent by the server, flushes, and closes. Subscriptions
+    /// yield their queued messages and then end. To answer those messages first, call [`Subscription::drain`] before this.
     ///
     /// # Errors
     /// [`FlushError`] when the server does not confirm; the client is closed all the same.

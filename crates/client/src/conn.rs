@@ -1,5 +1,5 @@
-//! The task that owns the socket: writes what is to be written, hands out what comes in, and connects again when the
-//! connection is lost. Keeps no message of its own.
+//! The task that owns the socket: writes pending bytes, dispatches incoming messages, and reconnects. Keeps no message of
+//! its own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -235,7 +235,7 @@ fn on_op(shared: &Shared, chunk: &Bytes, op: &ServerOp<'_>, said: &mut Option<St
     }
 }
 
-/// Notes that the connection is gone: what was written may be lost, and those who wait for an answer hear so.
+/// Records a lost connection. Written bytes may not have arrived, so callers that wait for an answer get an error.
 fn lost(shared: &Shared, reason: String) {
     let mut state = shared.state.lock();
     if state.phase == Phase::Closed {

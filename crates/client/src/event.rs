@@ -43,12 +43,12 @@ pub enum Event {
     LameDuck,
     /// The client was closed without a connection, and these bytes of messages were not sent.
     Unsent {
-        /// So many.
+        /// Number of bytes.
         bytes: usize,
     },
     /// The client is closed and stays so.
     Closed,
-    /// So many events were missed by this observer.
+    /// This observer missed this many events.
     Missed(u64),
 }
 

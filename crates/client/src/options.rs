@@ -1,4 +1,4 @@
-//! How to connect. Holds what was asked for; opens nothing.
+//! Options of a connection. Opens nothing.
 
 use std::fmt;
 use std::future::Future;
@@ -451,7 +451,7 @@ impl ConnectOptions {
 }
 
 impl ConnectOptions {
-    /// The `CONNECT` for `server`, which has sent `nonce`. What its address says about credentials wins.
+    /// The `CONNECT` for `server`, which has sent `nonce`. Credentials in its address take precedence.
     pub(crate) async fn connect_for(&self, server: &Server, nonce: &str) -> Result<Connect, AuthError> {
         let mut connect = Connect {
             verbose: self.verbose,

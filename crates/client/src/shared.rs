@@ -81,7 +81,7 @@ pub(crate) struct State {
 pub(crate) struct Shared {
     pub(crate) options: ConnectOptions,
     pub(crate) state: Mutex<State>,
-    /// Where bytes leave; locked before `state` by those who need both.
+    /// The outgoing side of the connection. Lock it before `state` when both are needed.
     pub(crate) outlet: Mutex<Outlet>,
     pub(crate) statistics: Arc<Statistics>,
     /// There is something to write, or the client was closed.
@@ -144,7 +144,7 @@ impl Shared {
         })
     }
 
-    /// Tells whoever watches; nobody need.
+    /// Sends `event` to the observers, if there are any.
     pub(crate) fn report(&self, event: Event) {
         drop(self.events.send(event));
     }
@@ -248,7 +248,7 @@ impl Shared {
         }
     }
 
-    /// Closes for good. What is already to be written is still written.
+    /// Closes for good, after writing the bytes that are already queued.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {

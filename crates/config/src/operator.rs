@@ -1,4 +1,4 @@
-//! Operator mode: what the file says of it, and what accounts that come by token are as options. Reads no file.
+//! Operator mode: its options in the file, and accounts from tokens converted to options. Reads no file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub struct Folder {
     pub hard_delete: bool,
     /// Interval at which other servers of the cluster are asked for missed tokens, nanoseconds.
     pub interval_ns: u64,
-    /// How long a token that was asked for is kept, nanoseconds; 0 is for ever.
+    /// Time for which a fetched token is cached, nanoseconds; 0 is for ever.
     pub ttl_ns: u64,
     /// How long other servers may take to answer, nanoseconds.
     pub timeout_ns: u64,
@@ -187,8 +187,8 @@ impl Settings {
         }
     }
 
-    /// Trusts `operators`, those of the file, and takes on the accounts that they vouch for at the second `now_s`. What does not
-    /// count of these is listed in [`Settings::remarks`].
+    /// Trusts the file's `operators`, and adds the accounts that they vouch for at the second `now_s`.
+    /// [`Settings::remarks`] lists what was ignored.
     ///
     /// # Errors
     /// [`StartError`]: something else in the file speaks against it, or the system account is missing.

@@ -69,7 +69,7 @@ pub struct Limits {
     pub max_payload_bytes: usize,
     /// Bytes waiting for a slow client before it is dropped.
     pub max_pending_bytes: usize,
-    /// How long writing what waits may take, nanoseconds.
+    /// Longest time to write pending bytes, nanoseconds.
     pub write_deadline_ns: u64,
     /// Whether the deadline begins anew whenever a client takes something: `write_timeout: retry`.
     pub write_retry: bool,

@@ -13,7 +13,7 @@ pub(crate) struct Findings {
     pub(crate) errors: Vec<String>,
     pub(crate) warnings: Vec<String>,
     pub(crate) unsupported: Vec<Unsupported>,
-    /// Where values of a wrong type are said to be, when not where they are.
+    /// Position to report for values of a wrong type, instead of their own.
     frame: Option<String>,
 }
 

@@ -60,8 +60,8 @@ impl Allowances {
         }
     }
 
-    /// How often the bytes of a stream with so many replicas count: once against the limits of a tier, and for every replica
-    /// against those for all streams.
+    /// Factor for the bytes of a stream with this many replicas: 1 against the limits of a tier, the number of replicas
+    /// against the limits for all streams.
     #[must_use]
     pub fn copies(&self, replicas: i64) -> i64 {
         if self.has_tiers() { 1 } else { replicas.max(1) }

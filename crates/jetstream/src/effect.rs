@@ -1,7 +1,7 @@
 //! Everything that streams and consumers ask of their surroundings, as one trait that the caller implements.
 //!
-//! Calls are made and carried out in order. Streams never use a socket, a clock or a subscription table: return values
-//! tell them what they need.
+//! The driver carries out calls in order. Streams never use a socket, a clock or a subscription table: they learn what they
+//! need from return values.
 
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::stream::Storage;

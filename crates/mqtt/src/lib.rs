@@ -5,8 +5,8 @@
 //!   answers      ──▶ encode ──▶ bytes appended             subject ─▶ topic::from_subject ──▶ MQTT
 //! ```
 //!
-//! Nothing here opens a socket, reads a clock or keeps input. What is on its way to a client is in [`flight`], and what a server
-//! writes down about a session and its messages in [`record`].
+//! Nothing here opens a socket, reads a clock or keeps input. [`flight`] tracks the messages in flight to a client;
+//! [`record`] has the stored form of sessions and their messages.
 #![forbid(unsafe_code)]
 
 pub mod encode;

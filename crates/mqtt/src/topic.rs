@@ -78,8 +78,7 @@ pub fn level_above(subject: &[u8]) -> Option<&[u8]> {
     subject.strip_suffix(b".>").filter(|above| !above.is_empty())
 }
 
-/// Whether a subscription to `filter` must not hear `subject`: those that begin with a wildcard do not hear what begins with
-/// `$`.
+/// Whether `subject` is hidden from `filter`: a filter that begins with a wildcard matches no subject that begins with `$`.
 #[must_use]
 pub fn is_reserved_for(filter: &[u8], subject: &[u8]) -> bool {
     subject.first() == Some(&b'$') && matches!(filter.first(), Some(b'*' | b'>'))

@@ -63,7 +63,7 @@ pub(crate) struct Counters {
 /// A server.
 #[derive(Debug)]
 pub(crate) struct Server {
-    /// How it was started: for what cannot change.
+    /// Options at start; read them only for settings that a reload cannot change.
     pub(crate) options: Options,
     /// The command line, for when the configuration is read again.
     pub(crate) flags: OnceLock<Flags>,
@@ -214,7 +214,7 @@ impl Server {
         self.jetstream.load_full()
     }
 
-    /// Puts `jetstream` in the place of what there was, which is given back.
+    /// Replaces the server's JetStream and returns the previous one.
     pub(crate) fn set_jetstream(&self, jetstream: Option<Arc<JetStream>>) -> Option<Arc<JetStream>> {
         self.jetstream.swap(jetstream)
     }

@@ -251,7 +251,7 @@ enum Verdict {
     Ended { answer: Vec<u8> },
 }
 
-/// The answer to a request that opens a WebSocket, and what is known of the client by it.
+/// The answer to a WebSocket upgrade request, and the request's details about the client.
 #[derive(Debug)]
 struct Answer {
     head: Vec<u8>,

@@ -148,8 +148,8 @@ impl Log {
     /// [`Log::resume`]. Commands are accepted while they fit the reserved space.
     ///
     /// # Errors
-    /// [`AppendError`] when the journal accepts nothing, or when [`Log::replay`] has entries left: what is appended without them
-    /// would be taken for what they are, and lost. `done` is not called then.
+    /// [`AppendError`] when the journal accepts nothing, or when [`Log::replay`] has entries left: a new entry would be
+    /// mistaken for one of them, and lost. `done` is not called then.
     pub fn append(&self, body: EntryBody, relaxed: bool, done: Completion) -> Result<LogIndex, AppendError> {
         let left = self.left.load(Ordering::Relaxed);
         if left > 0 {

@@ -1,5 +1,5 @@
-//! The memory that a store is given is a bound: whatever is appended, removed, read and opened again, what is accounted stays
-//! within it, but for a small part a stream, and what is accounted is what the pieces hold.
+//! The memory budget is a bound: through appends, removals, reads and reopening, accounted memory stays within it, apart
+//! from a small slack per stream, and equals the memory that the parts hold.
 
 #![expect(
     clippy::unwrap_used,
@@ -141,7 +141,7 @@ impl World {
         stream.applied = entry.index;
         stream.log.append(&entry, &mut Unheard);
         self.check();
-        // As an owner does: nothing more comes until what came has its place.
+        // Like an owner, appends nothing more while the stream is behind.
         while self.streams[n].log.is_behind() {
             self.upkeep();
         }

@@ -249,7 +249,7 @@ fn damage_that_cannot_be_put_right_costs_the_blocks_it_hits() {
     wreck(false, Coding::Sealed);
 }
 
-/// Damages many bits at a time: what is read is what was written, and what is lost is said.
+/// Damages many bits at a time: messages are read unchanged or reported as lost.
 fn wreck(checkpointed: bool, coding: Coding) {
     let disk = make(checkpointed, coding);
     let (whole, _) = read(&disk.crash(disk.operations(), Crash::Keep), coding);

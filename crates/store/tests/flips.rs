@@ -155,7 +155,7 @@ proptest! {
         let disk = make(coding, in_segments);
         let path = file(&disk, if in_segments { ".dat" } else { ".jnl" });
         let is_plain = !(sealed || compress && in_segments);
-        // Where the bytes of a message cannot be told, any behind the headers will do.
+        // If a message's bytes cannot be located, any after the headers will do.
         let content = disk.content(&path).unwrap();
         let end = content.iter().rposition(|b| *b != 0).unwrap_or(0);
         let (start, len) = if is_plain {

@@ -1,5 +1,5 @@
-//! Replicas that this version wrote open whole with every later one. What they left when their server was killed is in
-//! `tests/replicas`: `plain`, and `sealed` with a key. A version that writes them otherwise adds another folder:
+//! Every later version must open the replicas that this version wrote. `tests/replicas` has their files after a kill:
+//! `plain`, and `sealed` with a key. A version that changes the format adds another folder:
 //! `cargo test -p natterjack-store --test store -- --ignored leave_replicas`.
 
 #![expect(

@@ -38,7 +38,7 @@ fn append(group: &Log, log: &mut dyn MsgStore, payload: &[u8]) {
     log.append(&entry, &mut Unheard);
 }
 
-/// A store in which messages of a stream were on their way when the process ended, before anybody was told of the stream.
+/// A store whose process ended while it wrote messages of a stream that was not announced yet.
 fn cut_short(messages: u64) -> SimDisk {
     let disk = SimDisk::default();
     let store = open(&disk);

@@ -267,7 +267,7 @@ impl Question {
         Ok(Request { xkey, body })
     }
 
-    /// Judges `answer`. Of `client` only address and kind of connection count; `find` knows the accounts there are.
+    /// Checks the service's `answer`. Uses only the address and connection type of `client`; `find` looks up accounts.
     ///
     /// # Errors
     /// Why the client may not come in, for the log.

@@ -123,7 +123,7 @@ pub(super) fn limits(check: &Check, archive: &mut Archive, findings: &mut Findin
     Ok(())
 }
 
-/// Takes over what a check for monitoring systems found about `whom`.
+/// Adds the result of a monitoring check on `whom` to `findings`.
 fn take(findings: &mut Findings, outcome: &Outcome, whom: &str) {
     for warning in &outcome.warnings {
         findings.add(format!("WARNING: {whom}: {warning}"));

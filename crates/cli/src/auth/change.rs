@@ -1,4 +1,4 @@
-//! Changes of operators, accounts and users that exist, and their signing keys. What no flag names stays as it is.
+//! Edits existing operators, accounts and users, and their signing keys. Fields without a flag stay unchanged.
 
 use std::path::Path;
 

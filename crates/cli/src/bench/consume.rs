@@ -42,7 +42,7 @@ fn sequence(reply: &Message) -> Option<u64> {
 }
 
 impl Worker<'_> {
-    /// Reads what a consumer gives. The next batch of `consume` is asked for while the last one is read.
+    /// Reads a consumer's messages. `consume` requests the next batch while it reads the current one.
     async fn read(&mut self, mut pull: Pull, wanted: u64, acks: &str) -> anyhow::Result<()> {
         let args = &self.bench.session.args;
         let batch = args.count("batch")?.unwrap_or(500).max(1);

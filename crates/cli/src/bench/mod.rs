@@ -137,7 +137,7 @@ fn client(bench: &Bench<'_>, barrier: &Barrier, index: u64) -> anyhow::Result<Fi
         if connected.is_err() {
             bench.failed.fetch_add(1, Ordering::Relaxed);
         }
-        // All wait for all, also for those that failed: else nobody would begin.
+        // Clients that failed wait at the barrier too, or the others would never start.
         barrier.wait();
         let client = connected?;
         if bench.failed.load(Ordering::Relaxed) > 0 {

@@ -1,5 +1,5 @@
-//! `server generate`: configurations to begin with, written into a folder of their own. On a terminal it asks for what they
-//! say; elsewhere the defaults are taken.
+//! `server generate`: writes starter configurations into a folder of their own. Prompts for the values on a terminal, and
+//! uses the defaults elsewhere.
 
 use std::fmt::Write as _;
 use std::path::Path;

@@ -305,7 +305,7 @@ fn cluster(sheet: &mut Sheet, varz: &Value) {
     }
 }
 
-/// All servers with what they say of themselves.
+/// Collects the reports of all servers.
 pub(crate) async fn all(session: &Session) -> anyhow::Result<Vec<Value>> {
     system::gather(session, PING, &system::only(session, nothing())).await
 }

@@ -8,7 +8,7 @@ use crate::session::Session;
 use crate::view::output::note;
 use crate::view::say;
 
-/// Flags and the options they set, whatever is asked for.
+/// Flags and the request options they set, for every kind of request.
 const OPTIONS: [(&str, &str); 24] = [
     ("account", "account"),
     ("accounts", "accounts"),

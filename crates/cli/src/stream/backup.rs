@@ -151,7 +151,7 @@ async fn from_folder(session: &Session, folder: &Path) -> anyhow::Result<()> {
     let text = std::fs::read(&meta).with_context(|| meta.display().to_string())?;
     let described: Value =
         serde_json::from_slice(&text).with_context(|| format!("{} is no JSON", meta.display()))?;
-    // How the backup was made is nothing for the server.
+    // The server gets only the configuration and state, not how the backup was made.
     let mut request = json!({"config": described["config"], "state": described["state"]});
     let name = request["config"]["name"].as_str().unwrap_or_default().to_owned();
     if let Some(file) = args.filled("config") {

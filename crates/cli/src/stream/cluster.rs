@@ -1,4 +1,4 @@
-//! `stream cluster`: replicas of streams. What a server alone cannot do, it says itself.
+//! `stream cluster`: replicas of streams. A single server refuses these requests with its own error.
 
 use anyhow::bail;
 use serde_json::{Value, json};

@@ -156,7 +156,7 @@ async fn edit(session: &Session) -> anyhow::Result<()> {
     if args.on("dry-run") {
         bail!("nothing was changed, as --dry-run asks");
     }
-    // Without a terminal an edit is what was asked for; one that may cost messages wants to be meant.
+    // Without a terminal, only an edit that may remove messages needs confirmation.
     if ask::possible() || config::removes_messages(&known["state"], &new) {
         session.confirm(&format!("edit stream {name}"))?;
     }
@@ -203,7 +203,7 @@ async fn list(session: &Session) -> anyhow::Result<()> {
     session.out.table(&table(&title, &mut streams))
 }
 
-/// All streams with what they hold.
+/// Lists all streams with their state.
 async fn all(session: &Session, filter: Value) -> anyhow::Result<Vec<StreamInfo>> {
     session
         .pages("STREAM.LIST", filter, "streams")

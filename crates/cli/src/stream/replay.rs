@@ -79,7 +79,7 @@ fn after(nanos: i64, speed: f64) -> Duration {
     Duration::from_nanos(whole(nanos.min(9e18)).unsigned_abs())
 }
 
-/// Headers without those that told the stream what to do with the message.
+/// The message's headers, without the instructions to the stream.
 fn kept(message: &natterjack_client::Message) -> anyhow::Result<HeaderBlock> {
     let mut headers = HeaderBlock::new();
     for (name, value) in message.headers().iter() {

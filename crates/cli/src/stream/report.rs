@@ -1,4 +1,4 @@
-//! Streams compared, with what copies what, and the search for streams.
+//! Reports that compare streams and show their mirrors and sources, and the search for streams.
 
 use std::collections::BTreeMap;
 

@@ -17,7 +17,7 @@ pub(crate) fn capitals(words: &str) -> String {
     words.split('_').map(capital).collect::<Vec<_>>().join(" ")
 }
 
-/// All about a stream, or only what it holds.
+/// Shows a stream's configuration and state, or only its state.
 pub(super) fn sheet(info: &StreamInfo, only_state: bool) -> Sheet {
     let what = if only_state {
         "State for"

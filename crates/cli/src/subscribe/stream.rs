@@ -89,7 +89,7 @@ async fn stream_of(session: &Session) -> anyhow::Result<String> {
     }
 }
 
-/// Where the flags say to begin, and what to take.
+/// Builds the consumer's configuration from the flags: where to start, and which messages to deliver.
 fn config(session: &Session) -> anyhow::Result<Value> {
     let args = &session.args;
     let mut config = if let Some(seq) = args.count("start-sequence")? {

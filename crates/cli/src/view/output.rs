@@ -44,7 +44,7 @@ impl Output {
         self.lines.lock().write_all(bytes)
     }
 
-    /// Tells what happens meanwhile. Where results are JSON it goes to standard error.
+    /// Prints a progress message, to standard error if results are JSON.
     pub(crate) fn tell(&self, text: fmt::Arguments<'_>) -> io::Result<()> {
         if self.json {
             note(text);

@@ -10,7 +10,7 @@ use super::publish::PendingAck;
 use super::{JetStream, timestamp};
 use crate::headers::{HeaderBlock, HeaderError};
 
-/// A message for a stream. What cannot be sent is refused by [`JetStream::send_publish`].
+/// A message for a stream. [`JetStream::send_publish`] refuses one that cannot be sent.
 #[derive(Debug, Clone, Default)]
 pub struct PublishMessage {
     payload: Bytes,
@@ -132,7 +132,7 @@ impl PublishMessage {
         self.header(names::SCHEDULE_TIME_ZONE, zone)
     }
 
-    /// How long what the schedule publishes is kept.
+    /// Time to live of the messages that the schedule publishes.
     #[must_use]
     pub fn schedule_ttl(self, ttl: Duration) -> Self {
         self.header(names::SCHEDULE_TTL, ttl_text(ttl))

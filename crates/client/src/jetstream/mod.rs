@@ -73,7 +73,7 @@ pub struct JetStream {
     timeout: Duration,
     in_flight: Arc<Semaphore>,
     most_in_flight: usize,
-    /// How often to send again what no stream took, and how long to wait before.
+    /// Retries of a publish that no stream received, and the pause before each.
     retries: (u32, Duration),
 }
 

@@ -51,8 +51,8 @@ struct Current {
 }
 
 impl JetStream {
-    /// Reads a stream in order. Of `config` counts what is delivered: filters, deliver policy, start, replay policy,
-    /// headers only, metadata, and the inactive threshold; the rest is what an ordered consumer needs it to be.
+    /// Reads a stream in order. Takes from `config` the filters, deliver policy, start, replay policy, headers only,
+    /// metadata and inactive threshold; the other fields get the values that an ordered consumer needs.
     ///
     /// # Errors
     /// [`OrderedError`]: the first consumer could not be made.
@@ -179,7 +179,7 @@ impl Ordered {
         info.is_ok_and(|info| info.num_pending == 0 && info.delivered.consumer_seq == current.delivered)
     }
 
-    /// Whether all messages that were there when it was made were given out.
+    /// Whether it has yielded all messages that the stream had when the consumer was created.
     #[must_use]
     pub const fn is_current(&self) -> bool {
         self.is_current

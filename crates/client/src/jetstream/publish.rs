@@ -212,8 +212,8 @@ impl JetStream {
         })
     }
 
-    /// Waits until no acknowledgement is outstanding. What each of them said is known to who awaited its [`PendingAck`];
-    /// failures of the others are events.
+    /// Waits until no acknowledgement is outstanding. Await a [`PendingAck`] for its result; a failure that nobody awaits
+    /// is reported as an event.
     pub async fn wait_for_acks(&self) {
         let all = u32::try_from(self.most_in_flight).unwrap_or(u32::MAX);
         drop(self.in_flight.acquire_many(all).await);

@@ -98,7 +98,7 @@ impl JetStream {
         Ok(Stream { js, info })
     }
 
-    /// A handle of the stream called as `config` says, which is made if it is not there. One that is there stays as it is.
+    /// Gets the stream that `config` names, and creates it if it is missing. An existing stream stays unchanged.
     ///
     /// # Errors
     /// [`CreateStreamError`].
@@ -359,7 +359,7 @@ impl Stream {
         self.js.create_pull_consumer(self.name(), config).await
     }
 
-    /// The consumer called `name`, which is made if it is not there. One that is there stays as it is.
+    /// Gets the consumer `name`, and creates it if it is missing. An existing consumer stays unchanged.
     ///
     /// # Errors
     /// [`CreateConsumerError`].

@@ -6,7 +6,7 @@ use crate::options::{JetStream, Options, Sync};
 use crate::size;
 use crate::table::jetstream::BLOCK;
 
-/// Whether `new` may take the place of `old`. What can only be said at the start is compared while JetStream is off as well.
+/// Whether `new` may replace `old`. Options that need a restart are compared even while JetStream is off.
 ///
 /// # Errors
 /// [`NotReloadable`] for the first option that would need a restart.

@@ -69,7 +69,7 @@ pub(crate) fn same<T: PartialEq + ToString>(name: &'static str, old: T, new: T) 
     Err(NotReloadable::Changed { name, old, new })
 }
 
-/// As [`same`], for what has no short form.
+/// Like [`same`], for values too long to print.
 pub(crate) fn same_block<T: PartialEq + Debug>(
     name: &'static str,
     old: &T,

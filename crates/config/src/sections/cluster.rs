@@ -140,7 +140,7 @@ fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
 pub(crate) struct Login {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Secret>,
-    /// How long a login may take, nanoseconds; 0 where nothing is said.
+    /// Login timeout, nanoseconds; 0 if it is not set.
     pub(crate) timeout_ns: u64,
     permissions: Option<Permissions>,
 }

@@ -94,7 +94,7 @@ fn user(name: &str, value: &Value, user: &mut User, f: &mut Findings) -> bool {
     true
 }
 
-/// Reads who may come.
+/// Reads the credentials that leaf nodes log in with.
 pub(crate) fn login(value: &Value, leafs: &mut LeafNodes, f: &mut Findings) {
     let Some(map) = value.as_map() else {
         return f.mismatch(value, "map[string]interface {}");

@@ -142,7 +142,7 @@ pub(crate) fn offer(kind: Kind, value: &Value, draft: &mut Draft<Export>, f: &mu
     subject.clone_into(&mut draft.made.subject);
 }
 
-/// Reads who may import an export.
+/// Reads the accounts that may import an export.
 pub(crate) fn accounts(value: &Value, draft: &mut Draft<Export>, f: &mut Findings) {
     let Some(items) = value.as_list() else {
         f.mismatch(value, "[]interface {}");

@@ -1,5 +1,5 @@
-//! Every key of the configuration file, declared once: names, default, an example, when a change counts, how it is read and
-//! what it is for. The reader, the rules of a reload and the reference follow from these tables. Decides nothing by itself.
+//! Every key of the configuration file, declared once: names, default, an example, reload class, parser and
+//! description. The reader, the rules of a reload and the reference follow from these tables. Decides nothing by itself.
 
 pub(crate) mod access;
 pub(crate) mod gateways;
@@ -33,15 +33,15 @@ pub(crate) type Read<T> = fn(&str, &Value, &mut T, &mut Findings);
 pub(crate) struct Key<T: 'static> {
     /// Its name, and other spellings.
     pub(crate) names: &'static [&'static str],
-    /// Value that holds without it, as it would be written; empty where there is none.
+    /// Default value, as it would be written; empty if there is none.
     pub(crate) default: &'static str,
     /// Another value, as it would be written.
     pub(crate) example: &'static str,
-    /// When a changed value counts.
+    /// When a changed value takes effect.
     pub(crate) reload: Reload<T>,
     /// Its purpose, in a sentence.
     pub(crate) about: &'static str,
-    /// How it is read.
+    /// Its parser.
     pub(crate) read: Read<T>,
 }
 

@@ -96,11 +96,11 @@ pub struct Changed {
 /// Changes of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum How {
-    /// It was made.
+    /// The consumer was created.
     Created,
-    /// It was changed.
+    /// The consumer was updated.
     Updated,
-    /// It is gone.
+    /// The consumer was deleted.
     Deleted,
 }
 

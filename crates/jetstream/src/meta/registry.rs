@@ -1,5 +1,5 @@
-//! Which streams a cluster has and on which servers: the machine that all members of the meta group run. What it becomes
-//! follows from the entries alone, so that it is the same everywhere.
+//! The streams of a cluster and their servers: the state machine that all members of the meta group run. Its state depends
+//! on the entries alone, so it is the same on every member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -214,9 +214,9 @@ pub enum Entry {
 /// Outcome of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Applied {
-    /// It says what is.
+    /// The entry took effect.
     Done,
-    /// It counted on something that is not so, and changed nothing.
+    /// The entry's precondition did not hold, so it changed nothing.
     Void,
 }
 
@@ -333,7 +333,7 @@ pub struct Registry {
     /// Groups of streams that are gone, with the times at which these were made, the oldest first: servers that were away remove
     /// what they have of them.
     gone: VecDeque<(u64, GoTime)>,
-    /// Where streams were before they were given other servers, by group: a move can be taken back.
+    /// Previous servers of moved streams, by group, so that a move can be cancelled.
     origins: BTreeMap<u64, Origin>,
 }
 
@@ -378,13 +378,13 @@ impl Registry {
         self.templates.get(&key).map(|of| &of.template)
     }
 
-    /// Whether the stream of `group` that was made at `created` is known to be gone. One that the list never had is not.
+    /// Whether the stream of `group`, created at `created`, was deleted. False for a stream that the list never had.
     #[must_use]
     pub fn is_gone(&self, group: u64, created: GoTime) -> bool {
         self.gone.contains(&(group, created))
     }
 
-    /// Where the stream of a group was before it was given its present servers.
+    /// Previous servers of a group's stream.
     #[must_use]
     pub fn origin(&self, group: u64) -> Option<&Origin> {
         self.origins.get(&group)

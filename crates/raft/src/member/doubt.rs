@@ -112,7 +112,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
     /// Checks whether the member has everything that any member has.
     async fn has_everything(&self) -> bool {
         if self.reporter.leads().is_some() {
-            // All members were asked before it was elected.
+            // A leader asked all members before it was elected.
             return true;
         }
         let (leader, applied, members) = {

@@ -1,5 +1,5 @@
-//! Login: from a CONNECT to an account and permissions. Some answers take time: the check of a hashed password, and that of a
-//! service. The connection's task then waits here, keeps what the client sends, and acts on it once it is known who that is.
+//! Login: from a CONNECT to an account and permissions. Checking a hashed password or asking a service takes time. The
+//! connection's task then waits here, buffers the client's input, and handles it after the login.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -143,7 +143,7 @@ pub(crate) struct Conn {
     pub(crate) outbound: Outbound,
     /// Where it comes from.
     pub(crate) address: SocketAddr,
-    /// Where a proxy says it comes from.
+    /// The client's address, as reported by a proxy.
     pub(crate) proxied: OnceLock<SocketAddr>,
     /// The client id of one that speaks MQTT.
     pub(crate) mqtt_id: OnceLock<String>,

@@ -19,11 +19,11 @@ use crate::clock;
 
 /// One read asks the kernel for this much at most.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// The same for messages so large that they are not copied again, to begin with and at most: a connection that fills what
-/// it is given gets twice as much, so that few calls move a lot and one that sends little holds little.
+/// Initial and largest read size for messages that are too large to copy. It doubles whenever a read fills the buffer, so
+/// that a busy connection needs few calls and a quiet one little memory.
 pub(super) const LARGE_READ_BYTES: std::ops::RangeInclusive<usize> = 128 * 1024..=512 * 1024;
 
-/// After so many deliveries others get a turn before the next operation.
+/// Deliveries after which the task yields before its next operation.
 pub(super) const DELIVERIES_MAX: u64 = 32 * 1024;
 
 thread_local! {

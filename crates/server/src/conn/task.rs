@@ -54,11 +54,11 @@ pub(super) struct Task {
     pub(super) missing: usize,
     /// Whether its messages are large: those are read where they can be shared.
     pub(super) large: bool,
-    /// How much is asked for at once while they are, bytes.
+    /// Size of one read while its messages are large, bytes.
     pub(super) large_read: usize,
     /// Whether `carry` begins with operations that waited for other clients.
     pub(super) interrupted: bool,
-    /// Whether bytes were left when what the client sent could not be read.
+    /// Whether bytes were left after input that could not be read.
     pub(super) unread: bool,
     /// Whether a proxy's header may come first.
     pub(super) proxy_header: bool,

@@ -321,7 +321,7 @@ impl JsAccount {
         info.ok_or(errors::STREAM_NOT_FOUND)
     }
 
-    /// Makes a stream that rests while `fill` fills it, and puts it into the list of streams.
+    /// Creates a stream that stays inactive while `fill` fills it, and adds it to the list of streams.
     pub(super) async fn fill_new(
         &self,
         config: StreamConfig,

@@ -46,7 +46,7 @@ impl JetStream {
     }
 }
 
-/// Ends the task of a stream. What it has on disk stays.
+/// Ends the task of a stream and keeps its files.
 async fn end(stream: &Arc<Stream>) {
     let (sender, receiver) = oneshot::channel();
     stream.call(move |owner| owner.end(sender));

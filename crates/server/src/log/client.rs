@@ -160,8 +160,8 @@ pub(crate) fn sent(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// The line about an operation that is refused while the connection stays; `sid` is that of a subscription. What is only
-/// ill-formed has none.
+/// The log line for a refused operation that leaves the connection open; `sid` is the subscription's. `None` for an
+/// operation that is only malformed.
 pub(crate) fn violation(error: &ServerError, sid: &[u8]) -> Option<String> {
     let sid = String::from_utf8_lossy(sid);
     Some(match error {

@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(log.rotate(rotation, &Zoned::now()), []);
         log.write("67890");
         assert_eq!(std::fs::read(&path).unwrap(), b"67890");
-        // Without its folder no file can be made, and the one that nobody sees stays small.
+        // Without its folder no new file can be created, and the unlinked one stays small.
         std::fs::remove_dir_all(&inner).unwrap();
         assert_eq!(log.rotate(rotation, &Zoned::now()), []);
         assert_eq!(log.file.metadata().unwrap().len(), 0);

@@ -15,7 +15,7 @@ use super::inbox::{Item, KeptMessage};
 use crate::clock;
 use crate::router::message::Routed;
 
-/// How long an answer may take before a question is asked again.
+/// Time without an answer after which a request is sent again.
 const ASKS_AGAIN_NS: u64 = 500_000_000;
 
 /// Reason why JetStream refused a request.
@@ -152,7 +152,7 @@ impl Client {
         Failure::silence(&format!("timeout after {waited}"))
     }
 
-    /// Asks the JetStream API what may be asked twice, and asks again while no answer comes: those of a cluster are silent
+    /// Sends an idempotent request to the JetStream API, and repeats it until it is answered: a cluster does not answer
     /// until it has a leader.
     pub(super) async fn api_again(&mut self, what: &str, request: &Value) -> Result<Value, Failure> {
         let (subject, payload) = (self.api_subject(what), payload_of(request));
@@ -211,7 +211,7 @@ impl Client {
         }
     }
 
-    /// Waits until all `requests` are answered, after those that were made before.
+    /// Waits for the answers to all `requests`, after the answers to earlier ones.
     pub(super) async fn all_stored(&mut self, requests: Vec<u64>) -> Result<(), Failure> {
         let until = self.answers_until();
         let mut store = Store {

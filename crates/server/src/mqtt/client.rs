@@ -244,7 +244,7 @@ impl Client {
         self.input = input;
     }
 
-    /// Checks that a client begins with CONNECT, and with nothing that is too large for one who has not logged in.
+    /// Checks that a client begins with CONNECT, and keeps to the size limit before login.
     fn check_first<'a>(&self, input: &[u8]) -> Result<Parser, Refused<'a>> {
         let mut max_payload = self.guest.max_payload();
         if self.session.is_none() {

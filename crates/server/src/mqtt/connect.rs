@@ -84,7 +84,7 @@ impl Client {
                 ));
             }
         }
-        // From here on the session is given up when the connection ends.
+        // From here on, the end of the connection releases the session.
         let mut session = Session::new(id, connect.clean, &self.origin);
         session.will = connect.will.as_ref().map(LastWill::from);
         let hash = session.hash.clone();

@@ -46,8 +46,8 @@ impl Client {
         self.guest.settle().await;
     }
 
-    /// Deletes what belongs to a session that ends. One that stays has what its client did not acknowledge delivered again as
-    /// soon as it is back.
+    /// Deletes the data of a session that ends. A persistent session gets its unacknowledged messages again as soon as its
+    /// client is back.
     fn leave_session(&mut self, session: &Session) {
         for consumer in session.consumers.values() {
             self.conn.drop_sub(&consumer.sub);

@@ -287,7 +287,7 @@ impl Client {
         self.end_consumers(subject).await;
     }
 
-    /// Ends the consumers of a subscription. What they had on its way is not sent again.
+    /// Ends the consumers of a subscription. Their messages in flight are not sent again.
     async fn end_consumers(&mut self, subject: &str) {
         for (_, key) in parts(subject) {
             let Some(session) = &mut self.session else { return };

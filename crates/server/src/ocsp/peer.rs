@@ -103,7 +103,7 @@ pub(crate) struct Guard {
     server: Weak<Server>,
     kind: &'static str,
     options: PeerCheck,
-    /// Responders that are asked instead of those in a certificate.
+    /// Responder URLs that replace those in a certificate.
     urls: Vec<HttpUrl>,
     /// Whether it is for servers that show their status to each other: none comes in without one.
     is_mutual: bool,

@@ -40,7 +40,7 @@ pub(crate) struct CertificateSummary {
 pub(crate) struct Peer {
     /// Names in its own.
     pub(crate) names: CertificateNames,
-    /// Its certificate and those of its issuers, as far as the other side sent them.
+    /// The certificate chain that the other side sent.
     pub(crate) shown: Vec<CertificateSummary>,
 }
 

@@ -1,5 +1,5 @@
-//! Accepted certificates: those of known authorities, as by rustls, and those that `ca_file` itself holds, as by nats-server.
-//! People who make one certificate for everything depend on the latter.
+//! Accepts certificates of known authorities, as rustls does, and certificates that `ca_file` itself contains, as
+//! nats-server does. Setups with one certificate for everything depend on the latter.
 
 use std::sync::Arc;
 

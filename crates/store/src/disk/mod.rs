@@ -179,9 +179,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Whether the cause of `error` goes away by itself or by somebody's doing: no space, no free file descriptors, locks or
-/// memory, a call that was interrupted. The same can be tried again then. What an unsuccessful sync was to force out may be
-/// gone all the same.
+/// Whether the cause of `error` is temporary: no space, no free file descriptors, locks or memory, or an interrupted call.
+/// The operation can then be retried, but the data of a failed sync may be lost all the same.
 pub(crate) fn passes(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let passing = [

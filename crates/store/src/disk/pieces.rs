@@ -62,7 +62,7 @@ impl Pieces {
 
 /// A stretch of a piece.
 enum Part<'s> {
-    /// So many of the bytes gathered, behind those of the parts before.
+    /// This many gathered bytes, following those of the earlier parts.
     Gathered(usize),
     /// Whole pages that are written from where they are.
     Lent(&'s [u8]),
@@ -81,7 +81,7 @@ struct Piece<'a, 's> {
 }
 
 impl<'s> Piece<'_, 's> {
-    /// How many bytes fit: from the middle of a page on, only what is left of it.
+    /// Bytes that still fit; a piece that starts within a page ends with that page.
     fn room(&self) -> usize {
         let end = match direct_rest(self.at) {
             0 => self.buffer.len(),
@@ -176,7 +176,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Wherever the slices are in memory and in the file, what is lent and what is gathered lie one behind the other.
+        /// Lent and gathered parts are contiguous, wherever the slices are in memory and in the file.
         #[test]
         fn slices_of_all_lengths_and_addresses_lie_one_behind_the_other(
             lends in any::<bool>(),

@@ -12,7 +12,7 @@ const BLOCK_BYTES: usize = 512;
 /// Number of a file, whatever its name.
 pub(super) type Inode = usize;
 
-/// One change, or what makes changes last.
+/// A change to the disk, or a sync.
 #[derive(Debug, Clone)]
 pub(super) enum Op {
     Write {
@@ -27,7 +27,7 @@ pub(super) enum Op {
     Sync {
         inode: Inode,
     },
-    /// A sync that failed: what was not on disk may be anything from now on, whatever is synced later.
+    /// A failed sync: unsynced data is undefined from now on, even after a later sync.
     SyncFailed {
         inode: Inode,
     },

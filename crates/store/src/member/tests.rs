@@ -111,7 +111,7 @@ struct Member {
     /// Content of the journal when it was opened, and later writes.
     base: Image,
     writes: Vec<Write>,
-    /// So many writes are known to last.
+    /// Number of durable writes.
     durable: Arc<AtomicUsize>,
     term: u64,
     saved: u64,

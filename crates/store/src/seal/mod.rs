@@ -117,8 +117,8 @@ pub(crate) fn seal_file(
     Ok(codec::seal(SEALED_MAGIC, &out))
 }
 
-/// The content of the small file at `path`, if it is whole, intact, and the one it is taken for. What was written before
-/// there was a vault reads with one; it is not copied.
+/// The content of the small file at `path`, if it is intact and belongs at that path. An unencrypted file can be read with
+/// a vault too, and is not copied.
 pub(crate) fn unseal_file(vault: Option<&Vault>, magic: [u8; 8], path: &Path, file: &Bytes) -> Option<Bytes> {
     if let Some(content) = codec::unseal(magic, file) {
         return Some(file.slice_ref(content));

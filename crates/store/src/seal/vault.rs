@@ -1,8 +1,9 @@
 //! The store's key, and what it makes for each file: a key that is used for that file only.
 //!
-//! A file's key comes from the store's key, a random salt kept in the file, and what the file is. A piece carries the
-//! number it was encrypted with. Who made the file counts; who opens it later draws at random, and never from the range that
-//! counts: no number is used twice under one key, whatever a crash or a failed write makes somebody write again.
+//! A file's key is derived from the store's key, a random salt kept in the file, and the file's purpose. Each piece carries
+//! the number it was encrypted with. The writer that created the file counts these numbers up; one that opens it later
+//! draws them at random, outside the counter's range. So no number is used twice under one key, even when a crash or a
+//! failed write causes a rewrite.
 
 use std::fmt;
 use std::io;
@@ -129,7 +130,7 @@ impl Vault {
         Ok((key, sealer))
     }
 
-    /// The key of a file that was made before; `None` when it was made with another store's key.
+    /// The key of an existing file; `None` if the file was encrypted with another store's key.
     pub(crate) fn open(&self, key: &FileKey, purpose: &[u8]) -> Option<Sealer> {
         let known = key.store == self.store;
         known.then(|| Sealer::new(key.cipher, &self.file_key(key, purpose), None))

@@ -297,7 +297,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is asked, the answer is that of a look at every message.
+        /// Every query gives the same answer as a scan of all messages.
         #[test]
         fn answers_as_the_messages_would(
             messages in proptest::collection::vec((0usize..6, any::<bool>(), 1u32..4), 0..60),

@@ -39,7 +39,7 @@ pub(crate) enum Step {
     Expire(i64),
     /// The disk has so many bytes from now on.
     Capacity(u64),
-    /// A stop, and a start with this key; the one before is told as well.
+    /// A stop, and a start with this key; the store also gets the previous one.
     Key(&'static str),
 }
 

@@ -1,5 +1,5 @@
-//! Every script, a crash behind every operation of the disk, many ways of what the crash leaves: what was acknowledged is
-//! there, nothing else is, nothing is called damaged, and what was found stays.
+//! Runs every script with a crash after every disk operation, and with many states that the crash may leave. Acknowledged
+//! data must be there and nothing else, no damage may be reported, and recovered data must stay.
 //!
 //! More than a hundred thousand different states in all; `NATTERJACK_CRASH_SEEDS=n` tries n ways behind every operation
 //! instead of forty. A disk that is the same as one looked at before, with the same promises made, is not looked at again.

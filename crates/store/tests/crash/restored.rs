@@ -1,5 +1,5 @@
-//! A stream is filled from a snapshot of another, as a restore does it: nobody is told of it before all of it is on disk.
-//! After a crash behind any operation it is there as a whole, or nothing of it is, and nothing of it ever comes back.
+//! Fills a stream from another's snapshot, as a restore does: the stream is announced only once all of it is on disk.
+//! After a crash at any operation the stream is there whole, or it is gone and never comes back.
 
 use std::collections::HashSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! Buckets as streams: what a configuration means, and how a bucket is made, found, listed and deleted.
+//! Buckets as streams: converts their configuration, and creates, finds, lists and deletes them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub struct Config {
     pub metadata: BTreeMap<String, String>,
 }
 
-/// How a bucket is set up and what it holds.
+/// Configuration and state of a bucket.
 #[derive(Debug, Clone)]
 pub struct Status {
     /// Its name.
@@ -244,7 +244,7 @@ impl JetStream {
         Ok(self.delete_stream(&stream_name(bucket.as_ref())?).await?)
     }
 
-    /// How all buckets are set up and what they hold.
+    /// Configuration and state of all buckets.
     ///
     /// # Errors
     /// [`BucketError`].

@@ -121,7 +121,7 @@ impl Store {
         &self.stream
     }
 
-    /// How it is set up and what it holds.
+    /// Configuration and state of the bucket.
     ///
     /// # Errors
     /// [`StreamInfoError`].

@@ -94,7 +94,7 @@ pub enum GetObjectError {
     /// Chunks are missing, e.g. because it was replaced meanwhile.
     #[error("{missing} bytes of the object are missing")]
     Incomplete {
-        /// So many bytes.
+        /// Number of missing bytes.
         missing: u64,
     },
     /// Its digest does not match its bytes.

@@ -15,7 +15,7 @@ const DIGEST: &str = "SHA-256=";
 pub struct Link {
     /// Name of its store.
     pub bucket: String,
-    /// Its name; without, the whole store is meant.
+    /// Name of the object; `None` links to the whole store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 }

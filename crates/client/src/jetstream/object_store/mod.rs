@@ -176,7 +176,7 @@ impl ObjectStore {
         &self.stream
     }
 
-    /// How it is set up and what it holds.
+    /// Configuration and state of the object store.
     ///
     /// # Errors
     /// [`StreamInfoError`].

@@ -58,7 +58,7 @@ impl Demand {
         (low && more.messages > 0 && (more.bytes > 0 || !self.weighed)).then_some(more)
     }
 
-    /// So much was asked for.
+    /// Records a pull request for `more`.
     pub(super) const fn asked(&mut self, more: Amount) {
         self.out.messages = self.out.messages.saturating_add(more.messages);
         self.out.bytes = self.out.bytes.saturating_add(more.bytes);

@@ -120,8 +120,8 @@ impl Messages {
         })
     }
 
-    /// Asks for no more. What has come is still to be read; what the server sends from here on comes again to others, when
-    /// the time to acknowledge it is over.
+    /// Stops pulling. Messages already received can still be read; the server redelivers later ones to other clients once
+    /// their ack wait is over.
     pub fn drain(&mut self) {
         self.draining = true;
         self.subscription.unsubscribe();

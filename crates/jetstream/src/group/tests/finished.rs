@@ -362,7 +362,7 @@ impl Play {
         self.collect();
     }
 
-    /// Compares what is there with what has to be.
+    /// Compares the actual state with the expected one.
     fn check(&mut self) -> Result<(), String> {
         let Self {
             world,

@@ -1,4 +1,4 @@
-//! Streams that copy from others: what is asked, what is taken, and where it goes on after a restart.
+//! Mirrors and sources: their requests, the messages they store, and where they resume after a restart.
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};

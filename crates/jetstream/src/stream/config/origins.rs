@@ -121,7 +121,7 @@ fn mirror_itself(config: &StreamConfig, mirror: &StreamSource) -> Result<(), Api
     Ok(())
 }
 
-/// A mirror of a stream of this account: what is known of that stream must fit.
+/// Checks a mirror against its origin, if that is a stream of this account.
 fn mirror_origin<'a>(
     config: &mut StreamConfig,
     mirror: &StreamSource,

@@ -1,5 +1,5 @@
-//! Compressed connections between servers: S2 streams as nats-server writes and reads them. What is written is compressed and goes
-//! out at once or not at all, like what is encrypted. Never waits.
+//! Compressed connections between servers: S2 streams as nats-server writes and reads them. A write is compressed and
+//! accepted whole or not at all, as with TLS. Never waits.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};

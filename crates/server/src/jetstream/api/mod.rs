@@ -49,7 +49,7 @@ use crate::spawn::aside;
 
 /// Calls that only a stream's own subscriptions answer.
 const SERVED_ELSEWHERE: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
-/// Longest answer to a page of subjects, entries.
+/// Bytes of queued requests from which their publishers have to wait.
 const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// One request.
@@ -349,7 +349,7 @@ impl Asked {
         self.finish_with(owner, &[], done);
     }
 
-    /// The same with headers, which errors do not have.
+    /// Answers with the result and `headers`, or with the error alone.
     fn finish_with(&self, owner: &mut StreamTask, headers: &[u8], done: Result<Vec<u8>, ApiError>) {
         let headers = if done.is_ok() { headers } else { &[] };
         let out = done.unwrap_or_else(|error| {

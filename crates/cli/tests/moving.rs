@@ -5,6 +5,8 @@ use std::process::Command;
 #[test]
 fn folders_without_streams_are_refused() {
     let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("nats.conf");
+    std::fs::write(&config, "").unwrap();
     for (command, told) in [
         ("import", "has no streams of nats-server"),
         ("export", "has no streams of Natterjack"),
@@ -14,6 +16,8 @@ fn folders_without_streams_are_refused() {
             .arg(dir.path())
             .arg("--to")
             .arg(dir.path().join("new"))
+            .arg("-c")
+            .arg(&config)
             .output()
             .unwrap();
         let err = String::from_utf8(run.stderr).unwrap();

@@ -159,10 +159,23 @@ impl StreamGroup {
         }
     }
 
-    /// Identifies the stream; one created again under the same name differs.
+    /// Identifies the stream; one created again under the same name differs. It is nats-server's hash, so that sources
+    /// recognize their origin after an import or export.
     #[must_use]
     pub fn identity(&self) -> String {
-        name_hash(&format!("{} {}", self.names.stream, self.stream.created.0), 8)
+        name_hash(&self.stream.created.to_string(), 8)
+    }
+
+    /// The identity for a source that has stored `known`. Earlier versions used another hash; a source that stored it
+    /// keeps it, or it would copy everything again.
+    #[must_use]
+    pub fn identity_for(&self, known: &str) -> String {
+        let own = self.identity();
+        if known.is_empty() || known == own {
+            return own;
+        }
+        let former = name_hash(&format!("{} {}", self.names.stream, self.stream.created.0), 8);
+        if known == former { former } else { own }
     }
 
     /// Last sequence taken from the origin `key`, and the last durable one; `None` if it is no longer an origin, or if
@@ -191,7 +204,7 @@ impl StreamGroup {
 
     /// Reads a page of messages for a stream that copies this one.
     pub fn read_page(&mut self, ask: &Ask) -> Page {
-        let identity = self.identity();
+        let identity = self.identity_for(&ask.identity);
         let mut from = match ask.start {
             _ if !ask.identity.is_empty() && ask.identity != identity => Seq(u64::MAX),
             Start::Seq(seq) => Seq(seq),

@@ -142,7 +142,7 @@ impl StreamGroup {
     /// # Errors
     /// nats-server's, with which stream it is.
     pub fn check_identity(&self, wanted: &str) -> Result<(), ApiError> {
-        let own = self.identity();
+        let own = self.identity_for(wanted);
         if wanted.is_empty() || wanted == own {
             return Ok(());
         }

@@ -4,6 +4,7 @@ use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::{Retention, StreamConfig, StreamSource};
 use natterjack_store::Seq;
+use natterjack_subject::names::name_hash;
 
 use super::{SECOND, World};
 use crate::Command;
@@ -230,6 +231,27 @@ fn a_stream_with_another_identity_refuses() {
             format!("consumer's stream identity does not match: {own}").as_str()
         )
     );
+}
+
+#[test]
+fn identity_is_the_hash_of_nats_server() {
+    let origin = World::new(|_| {});
+    assert_eq!(origin.group.identity(), name_hash("1970-01-01T00:16:40Z", 8));
+}
+
+#[test]
+fn identity_of_earlier_versions_still_matches() {
+    let mut origin = origin(|_| {});
+    let former = name_hash("S 1000000000000", 8);
+    assert_eq!(origin.group.check_identity(&former), Ok(()));
+    let world = World::new(sourcing);
+    let key = world.group.upstream_keys().next().unwrap();
+    let Next::Read(mut ask) = world.group.ask_upstream(key, world.now) else {
+        panic!("nothing to ask");
+    };
+    ask.identity.clone_from(&former);
+    let page = origin.group.read_page(&ask);
+    assert_eq!((page.identity, page.messages.len()), (former, 4));
 }
 
 #[test]

@@ -55,13 +55,14 @@ enum Copies {
     ByDurable(u64),
 }
 
-/// Headers that identify the answering stream.
-fn identity_block(owner: &StreamTask) -> Vec<u8> {
-    let identity = owner.group.identity();
-    format!("NATS/1.0\r\n{}: {identity}\r\n\r\n", headers::STREAM_IDENTITY).into_bytes()
-}
-
 impl Asked {
+    /// Headers that identify the answering stream.
+    fn identity_block(&self, owner: &StreamTask) -> Vec<u8> {
+        let known = self.request.identity.as_deref().unwrap_or_default();
+        let identity = owner.group.identity_for(known);
+        format!("NATS/1.0\r\n{}: {identity}\r\n\r\n", headers::STREAM_IDENTITY).into_bytes()
+    }
+
     pub(super) fn consumer_create(self, owner: &mut StreamTask, names: &CreateNames) {
         let (admitted, copies) = match self.admit(owner, names) {
             Ok(admitted) => admitted,
@@ -99,7 +100,7 @@ impl Asked {
                 } else if matches!(owner.served_by(id), ServedBy::Server(_)) {
                     self.finish_copier(owner, id, copies);
                 } else {
-                    let headers = identity_block(owner);
+                    let headers = self.identity_block(owner);
                     self.finish_with(owner, &headers, done);
                 }
             });
@@ -120,7 +121,7 @@ impl Asked {
         let done = self.created(owner, id);
         let headers = match copies {
             Copies::No => Vec::new(),
-            Copies::ByOwn | Copies::ByDurable(_) => identity_block(owner),
+            Copies::ByOwn | Copies::ByDurable(_) => self.identity_block(owner),
         };
         self.finish_with(owner, &headers, done);
     }
@@ -347,7 +348,7 @@ impl Asked {
         });
         // The client checks whether this is the stream it meant.
         let known = self.request.identity.as_ref();
-        let block = known.map_or_else(Vec::new, |_| identity_block(owner));
+        let block = known.map_or_else(Vec::new, |_| self.identity_block(owner));
         // nats-server sends this answer with an empty reply subject.
         owner.wire.send(&self.request.reply, Some(b""), &block, &out);
     }

@@ -231,6 +231,57 @@ fn streams_move_between_stopped_servers() -> Outcome {
     })
 }
 
+/// Publishes message `n` to the origin, and checks that it is message `n` of both streams that source it.
+async fn assert_sourced(client: &Client, n: u64) -> Outcome {
+    publish(client, "o".to_owned(), &[], vec![b'x'; usize::try_from(n)?]).await?;
+    let last = json!({"last_by_subj": "o"}).to_string();
+    let wanted = api(client, "STREAM.MSG.GET.ORIGIN", &last).await?;
+    for name in ["KEPT", "PURGED"] {
+        let found = eventually("the sourced message", LIMIT, || async {
+            let found = api(client, &format!("STREAM.MSG.GET.{name}"), &last).await?;
+            Ok((found["message"]["data"] == wanted["message"]["data"]).then_some(found))
+        })
+        .await?;
+        assert_eq!(found["message"]["seq"], n, "{name}");
+    }
+    Ok(())
+}
+
+#[test]
+fn sources_copy_nothing_twice_after_a_move() -> Outcome {
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir()?;
+        let place = |name: &str| dir.path().join(name);
+        let mut first = launch(peer(), &place("first")).await?;
+        let client = first.client().await?;
+        let config = json!({"name": "ORIGIN", "subjects": ["o"]});
+        ask(&client, "STREAM.CREATE.ORIGIN", config).await?;
+        for name in ["KEPT", "PURGED"] {
+            let config = json!({"name": name, "sources": [{"name": "ORIGIN"}]});
+            ask(&client, &format!("STREAM.CREATE.{name}"), config).await?;
+        }
+        assert_sourced(&client, 1).await?;
+        ask(&client, "STREAM.PURGE.PURGED", json!({})).await?;
+        first.terminate().await?;
+        let theirs = place(if peer().is_some() { "first" } else { "theirs" });
+        if peer().is_none() {
+            carry("export", &place("first"), &theirs).await?;
+        }
+
+        carry("import", &theirs, &place("ours")).await?;
+        let mut ours = launch(None, &place("ours")).await?;
+        let client = ours.client().await?;
+        assert_sourced(&client, 2).await?;
+        ask(&client, "STREAM.PURGE.PURGED", json!({})).await?;
+        ours.terminate().await?;
+
+        let Some(peer) = peer() else { return Ok(()) };
+        carry("export", &place("ours"), &place("back")).await?;
+        let back = launch(Some(peer), &place("back")).await?;
+        assert_sourced(&back.client().await?, 3).await
+    })
+}
+
 #[test]
 fn encrypted_files_of_nats_server_are_read_with_its_key() -> Outcome {
     let Some(peer) = peer() else { return Ok(()) };

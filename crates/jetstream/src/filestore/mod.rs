@@ -3,6 +3,7 @@
 //! ```text
 //! jetstream/<account>/streams/<stream>/
 //!     meta.inf  meta.sum                    configuration, and its checksum     StreamMeta, Sums
+//!     sources.db                            positions in its sources            SourcesState
 //!     msgs/1.blk  2.blk …                   messages in order                   Block, BlockWriter, Walk
 //!     msgs/index.db                         which of them are deleted           Index
 //!     obs/<consumer>/meta.inf  meta.sum     configuration, and its checksum     ConsumerMeta, Sums
@@ -18,6 +19,7 @@ mod consumer;
 mod fields;
 mod index;
 mod meta;
+mod sources;
 mod sum;
 mod walk;
 mod write;
@@ -27,6 +29,7 @@ pub use cipher::{FileKey, Keys};
 pub use consumer::{ConsumerState, Delivery, Sequences};
 pub use index::{Index, IndexedBlock, Removed};
 pub use meta::{ConsumerMeta, StreamMeta};
+pub use sources::SourcesState;
 pub use sum::Sums;
 pub use walk::{Found, Layout, Walk};
 pub use write::BlockWriter;

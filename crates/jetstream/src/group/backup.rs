@@ -14,7 +14,7 @@ use super::StreamGroup;
 use crate::archive::{CONSUMERS, Entry, Packer, STATE};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::filestore::{ConsumerMeta, ConsumerState};
+use crate::filestore::{ConsumerMeta, ConsumerState, SourcesState};
 
 /// Messages packed at a time.
 const PACK_MESSAGES_MAX: usize = 256;
@@ -139,5 +139,39 @@ impl StreamGroup {
             let created = self.consumers.from_files(meta, &state, last);
             self.propose_in_order(&Command::ConsumerCreate(Box::new(created)), None);
         }
+    }
+
+    /// Positions in the stream's sources, for nats-server's files; `None` for a stream without sources.
+    #[must_use]
+    pub fn sources_state(&self) -> Option<SourcesState> {
+        (!self.stream.config().sources.is_empty()).then(|| SourcesState {
+            next_seq: self.state().last_seq.saturating_add(1),
+            positions: self.stream.origins.clone(),
+        })
+    }
+
+    /// Takes positions out of nats-server's files, once all messages are applied. Returns whether one of them differs
+    /// from the headers of the messages: only a checkpoint keeps it then.
+    pub fn take_sources_state(&mut self, file: SourcesState) -> bool {
+        let is_current = file.next_seq > self.state().last_seq;
+        let mut has_changed = false;
+        for (key, at) in file.positions {
+            let is_later = self.stream.origins.get(&key).is_none_or(|known| {
+                if known.identity == at.identity {
+                    known.seq < at.seq
+                } else {
+                    is_current
+                }
+            });
+            if is_later && at.seq > 0 {
+                self.stream.origins.insert(key, at);
+                has_changed = true;
+            }
+        }
+        if has_changed {
+            // An entry that changes nothing: checkpoints from its index on have the positions.
+            self.propose_in_order(&Command::Expire { ranges: Vec::new() }, None);
+        }
+        has_changed
     }
 }

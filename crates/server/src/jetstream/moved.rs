@@ -2,11 +2,12 @@
 //! read and written elsewhere.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::archive::Entry;
-use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, StreamMeta};
+use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, SourcesState, StreamMeta};
 use natterjack_jetstream::stream::{Context, check_restore};
 use natterjack_jsapi::stream::{StreamConfig, StreamState};
 use natterjack_jsapi::{ApiError, errors};
@@ -20,6 +21,10 @@ use crate::clock;
 
 /// Messages that are handed over at a time.
 const TAKE_MAX: usize = 256;
+/// Time between two checks whether a checkpoint is durable.
+const CHECKPOINT_PAUSE: Duration = Duration::from_millis(10);
+/// Number of such checks: five minutes.
+const CHECKPOINT_CHECKS: u32 = 30_000;
 
 /// Parts of a stream, in order.
 pub(crate) enum Part {
@@ -33,6 +38,8 @@ pub(crate) enum Part {
         last_ts_ns: i64,
         /// The consumers.
         consumers: Vec<(ConsumerMeta, ConsumerState)>,
+        /// Positions in the stream's sources.
+        sources: SourcesState,
     },
 }
 
@@ -46,12 +53,44 @@ pub(crate) struct StoredStream {
     pub(crate) snapshot: Snapshot,
     /// Its consumers.
     pub(crate) consumers: Vec<(ConsumerMeta, ConsumerState)>,
+    /// Its positions in its sources, if it has any.
+    pub(crate) sources: Option<SourcesState>,
 }
 
 /// Whether limits may have removed messages while they came in.
 fn has_limits(config: &StreamConfig) -> bool {
     let limits = [config.max_msgs, config.max_bytes, config.max_msgs_per_subject];
     limits.iter().any(|limit| *limit > 0) || config.max_age.as_u64() > 0 || config.allow_msg_ttl
+}
+
+/// Takes the positions of a stream in its sources, and waits until they are durable.
+async fn take_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
+    let has_changed = stream.ask(move |owner| owner.group.take_sources_state(sources));
+    if !has_changed.await.ok_or(errors::STREAM_NOT_FOUND)? {
+        return Ok(());
+    }
+    settled(stream).await?;
+    let wanted = stream.ask(|owner| owner.group.applied()).await;
+    let wanted = wanted.ok_or(errors::STREAM_NOT_FOUND)?;
+    for _ in 0..CHECKPOINT_CHECKS {
+        let is_saved = stream.ask(move |owner| {
+            // Collects a finished checkpoint.
+            let _busy = owner.group.store().upkeep(clock::now().wall_ns);
+            let is_saved = owner.group.store().checkpointed() >= wanted;
+            if !is_saved && owner.group.is_settled() {
+                let (state, applied) = (owner.group.checkpoint(), owner.group.applied());
+                owner.group.store().checkpoint(applied, state.into());
+            }
+            is_saved
+        });
+        if is_saved.await.ok_or(errors::STREAM_NOT_FOUND)? {
+            return Ok(());
+        }
+        clock::pause(CHECKPOINT_PAUSE).await;
+    }
+    Err(errors::stream_restore(
+        "the positions in its sources cannot be saved",
+    ))
 }
 
 async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<(), ApiError> {
@@ -70,6 +109,7 @@ async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<()
                 last_seq,
                 last_ts_ns,
                 consumers,
+                sources,
             } => {
                 let taken = stream.ask(move |owner| owner.group.take_files(last_seq, last_ts_ns, consumers));
                 taken.await.ok_or(errors::STREAM_NOT_FOUND)?;
@@ -82,7 +122,7 @@ async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<()
                         "the store did not take everything: is its disk full?",
                     ));
                 }
-                return Ok(());
+                return take_sources(&stream, sources).await;
             }
         }
     }
@@ -129,6 +169,7 @@ impl JsAccount {
                     state,
                     snapshot,
                     consumers: owner.group.consumers().to_files(now),
+                    sources: owner.group.sources_state(),
                 }
             });
             all.extend(kept.await);

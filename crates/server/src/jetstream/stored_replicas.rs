@@ -138,6 +138,7 @@ fn read(
         state,
         snapshot,
         consumers: group.consumers().to_files(now),
+        sources: group.sources_state(),
     };
     Ok(StoredReplica {
         account: found.account,

@@ -230,6 +230,9 @@ fn write(folder: &Path, kept: &StoredStream) -> io::Result<Written> {
         put(&folder.join("o.dat"), &state.write())?;
         put_meta(&folder, &Sums::of_consumer(stream, &meta.name), &meta.write())?;
     }
+    if let Some(sources) = &kept.sources {
+        put(&folder.join("sources.db"), &sources.write())?;
+    }
     put_meta(folder, &Sums::of_stream(stream), &kept.meta.write())?;
     Ok(written)
 }

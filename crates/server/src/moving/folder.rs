@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use natterjack_config::options::{Options, Secret};
-use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState, FileKey, Keys, StreamMeta, Sums};
+use natterjack_jetstream::filestore::{
+    ConsumerMeta, ConsumerState, FileKey, Keys, SourcesState, StreamMeta, Sums,
+};
 
 /// A stream in the folder.
 #[derive(Debug)]
@@ -137,6 +139,15 @@ pub(super) fn consumers(folder: &Path, keys: &Keys) -> (Vec<(ConsumerMeta, Consu
         }
     }
     (consumers, damage)
+}
+
+/// Positions of the stream in `folder` in its sources. Only a stream with sources has the file, and not after every crash.
+pub(super) fn sources(folder: &Path) -> Result<SourcesState, String> {
+    match fs::read(folder.join("sources.db")) {
+        Ok(file) => SourcesState::read(&file).ok_or_else(|| "sources.db is damaged".to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(SourcesState::default()),
+        Err(error) => Err(format!("sources.db: {error}")),
+    }
 }
 
 /// Numbers of the blocks in `folder`, in order.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use natterjack_config::options::Options;
-use natterjack_jetstream::filestore::{Keys, StreamMeta};
+use natterjack_jetstream::filestore::{Keys, SourcesState, StreamMeta};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -131,10 +131,16 @@ fn read(
     let (consumers, damage) = folder::consumers(folder, keys);
     read.damage.extend(damage);
     let number = consumers.len();
+    let sources = folder::sources(folder).unwrap_or_else(|why| {
+        read.damage
+            .push(format!("{why}: sources go on after their last stored messages"));
+        SourcesState::default()
+    });
     let end = Part::End {
         last_seq: read.last_seq,
         last_ts_ns: read.last_ts_ns,
         consumers,
+        sources,
     };
     parts.blocking_send(end).map_err(refused)?;
     Ok((read, number))

@@ -36,7 +36,7 @@ impl Kept<'_> {
 /// Appends the optional end of a consumer's state: its [`Lead`], then the number of messages that a NAK delays, then the
 /// stream sequence and the end of the delay of each. Parts that are empty and last are left out, so that a state without
 /// them stays as released versions wrote it.
-fn encode_tail(state: &State, out: &mut Vec<u8>) {
+pub(super) fn encode_tail(state: &State, out: &mut Vec<u8>) {
     let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
     if state.lead != Lead::default() || !delayed.is_empty() {
         state.lead.encode(out);

@@ -137,6 +137,18 @@ pub(super) fn wall_ns(now: Now) -> u64 {
     u64::try_from(now.wall_ns).unwrap_or(0)
 }
 
+/// Ack wait of the `count`-th delivery under `config`.
+pub(super) fn ack_wait_ns(config: &ConsumerConfig, count: u64) -> u64 {
+    let at = usize::try_from(count.saturating_sub(1)).unwrap_or(usize::MAX);
+    let steps = &config.backoff;
+    let step = steps.get(at).or_else(|| steps.last()).filter(|step| step.0 > 0);
+    match step.unwrap_or(&config.ack_wait).as_u64() {
+        // An ack wait of 0 means no redelivery, as in nats-server.
+        0 => u64::MAX,
+        wait => wait,
+    }
+}
+
 pub(crate) fn filter_set(config: &ConsumerConfig) -> FilterSet {
     FilterSet::new(
         filters(config)
@@ -284,14 +296,7 @@ impl Consumer {
 
     /// Ack wait of the `count`-th delivery.
     pub(crate) fn ack_wait_ns(&self, count: u64) -> u64 {
-        let at = usize::try_from(count.saturating_sub(1)).unwrap_or(usize::MAX);
-        let steps = &self.config.backoff;
-        let step = steps.get(at).or_else(|| steps.last()).filter(|step| step.0 > 0);
-        match step.unwrap_or(&self.config.ack_wait).as_u64() {
-            // An ack wait of 0 means no redelivery, as in nats-server.
-            0 => u64::MAX,
-            wait => wait,
-        }
+        ack_wait_ns(&self.config, count)
     }
 
     /// Whether retention must keep message `seq` on `subject` for this consumer.

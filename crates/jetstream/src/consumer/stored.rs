@@ -5,7 +5,8 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson, Json};
 
-use super::checkpoint::encode_list;
+use super::checkpoint::{encode_list, encode_tail};
+use super::machine::ack_wait_ns;
 use super::pending::Pending;
 use super::start::LastList;
 use super::state::{Pair, State};
@@ -22,11 +23,29 @@ impl From<Pair> for Sequences {
     }
 }
 
-/// The state as nats-server's files have it. When messages were delivered is not kept here: it is `now`.
-fn to_file(state: &State, now: Now) -> ConsumerState {
+/// Time stamp of a pending message for nats-server, which redelivers one ack wait later. It records a NAK's delay by
+/// moving this time. Other messages count as delivered `now`.
+fn timestamp(state: &State, config: &ConsumerConfig, pending: &Pending, now: Now) -> i64 {
+    let wait = ack_wait_ns(config, state.count(pending.sseq));
+    let moved = pending.delayed_until.checked_sub(wait);
+    moved.map_or(now.wall_ns, |ts| i64::try_from(ts).unwrap_or(i64::MAX))
+}
+
+/// The reverse of [`timestamp`]: message `sseq` is redelivered one ack wait after `ts_ns`. A NAK's delay cannot be told
+/// from an ack wait that has begun, so both are kept.
+fn keep_due(state: &mut State, config: &ConsumerConfig, sseq: u64, ts_ns: i64) {
+    let wait = ack_wait_ns(config, state.count(sseq));
+    let ts_ns = u64::try_from(ts_ns).ok().filter(|ts| *ts > 0);
+    if let Some(until) = ts_ns.and_then(|ts| ts.checked_add(wait)) {
+        state.delay(sseq, until);
+    }
+}
+
+/// The state as nats-server's files have it.
+fn to_file(state: &State, config: &ConsumerConfig, now: Now) -> ConsumerState {
     let delivery = |p: &Pending| Delivery {
         consumer_seq: p.cseq,
-        ts_ns: now.wall_ns,
+        ts_ns: timestamp(state, config, p, now),
     };
     let again = state.redelivered.iter().filter(|(_, count)| **count > 1);
     ConsumerState {
@@ -37,7 +56,7 @@ fn to_file(state: &State, now: Now) -> ConsumerState {
     }
 }
 
-fn from_file(file: &ConsumerState) -> State {
+fn from_file(file: &ConsumerState, config: &ConsumerConfig) -> State {
     let mut state = State {
         next_cseq: file.delivered.consumer.saturating_add(1),
         next_sseq: file.delivered.stream.saturating_add(1),
@@ -57,6 +76,9 @@ fn from_file(file: &ConsumerState) -> State {
     state.redelivered = again
         .map(|(seq, count)| (*seq, count.saturating_add(1)))
         .collect();
+    for (sseq, delivery) in &file.pending {
+        keep_due(&mut state, config, *sseq, delivery.ts_ns);
+    }
     state
 }
 
@@ -65,6 +87,8 @@ fn from_file(file: &ConsumerState) -> State {
 struct Stored {
     config: ConsumerConfig,
     state: Option<State>,
+    /// Time stamps of pending messages, by stream sequence.
+    timestamps: Vec<(u64, i64)>,
 }
 
 impl GoFields for Stored {
@@ -75,7 +99,10 @@ impl GoFields for Stored {
     fn decode_field(&mut self, name: &str, json: &Json<'_>, cx: &mut Decoding) -> bool {
         match name {
             "config" => self.config.decode(json, cx),
-            "state" => self.state = decode_state(json),
+            "state" => {
+                self.state = decode_state(json);
+                self.timestamps = decode_timestamps(json);
+            }
             _ => return false,
         }
         true
@@ -91,7 +118,7 @@ fn pair(pair: Pair) -> Vec<u8> {
     out
 }
 
-fn encode_state(state: &State, now: Now) -> Vec<u8> {
+fn encode_state(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
     let mut out = Vec::new();
     let mut object = ObjectWriter::new(&mut out);
     object.raw("delivered", &pair(state.delivered()));
@@ -100,7 +127,8 @@ fn encode_state(state: &State, now: Now) -> Vec<u8> {
     let mut inner = ObjectWriter::new(&mut pending);
     let mut any = false;
     for delivery in state.pending.iter() {
-        let text = format!(r#"{{"Sequence":{},"Timestamp":{}}}"#, delivery.cseq, now.wall_ns);
+        let ts_ns = timestamp(state, config, delivery, now);
+        let text = format!(r#"{{"Sequence":{},"Timestamp":{ts_ns}}}"#, delivery.cseq);
         inner.raw(&delivery.sseq.to_string(), text.as_bytes());
         any = true;
     }
@@ -148,6 +176,12 @@ fn read_pair(json: &Json<'_>, name: &str) -> Option<Pair> {
     })
 }
 
+fn decode_timestamps(json: &Json<'_>) -> Vec<(u64, i64)> {
+    fields(json, "pending")
+        .filter_map(|(seq, v)| Some((seq, i64::try_from(number(get(v, "Timestamp")?)?).ok()?)))
+        .collect()
+}
+
 fn decode_state(json: &Json<'_>) -> Option<State> {
     let delivered = read_pair(json, "delivered")?;
     let mut state = State {
@@ -179,7 +213,7 @@ impl Consumers {
             let mut out = Vec::new();
             let mut object = ObjectWriter::new(&mut out);
             object.raw("config", &json::to_vec(&consumer.config));
-            object.raw("state", &encode_state(&consumer.state, now));
+            object.raw("state", &encode_state(&consumer.state, &consumer.config, now));
             object.end();
             (consumer.name.clone(), out)
         };
@@ -188,19 +222,28 @@ impl Consumers {
 
     /// A consumer out of an archive; `last` is the last sequence of its stream.
     pub fn from_stored(&mut self, name: &str, text: &[u8], last: u64, now: Now) -> Option<Created> {
-        let Stored { config, state } = json::from_slice(text).ok()?;
+        let Stored {
+            config,
+            state,
+            timestamps,
+        } = json::from_slice(text).ok()?;
+        let mut state = state?;
+        for (sseq, ts_ns) in timestamps {
+            keep_due(&mut state, &config, sseq, ts_ns);
+        }
         let meta = ConsumerMeta {
             created: GoTime(now.wall_ns),
             name: name.to_owned(),
             config,
         };
-        Some(self.lay_out_stored(meta, &state?, last))
+        Some(self.lay_out_stored(meta, &state, last))
     }
 
     fn lay_out_stored(&mut self, meta: ConsumerMeta, state: &State, last: u64) -> Created {
         let mut bytes = Vec::new();
         state.encode(&mut bytes);
         encode_list(&LastList::default(), last, &mut bytes);
+        encode_tail(state, &mut bytes);
         let id = self.next_id;
         self.next_id += 1;
         Created {
@@ -214,7 +257,8 @@ impl Consumers {
 
     /// A consumer out of nats-server's files; `last` is the last sequence of its stream.
     pub fn from_files(&mut self, meta: ConsumerMeta, state: &ConsumerState, last: u64) -> Created {
-        self.lay_out_stored(meta, &from_file(state), last)
+        let state = from_file(state, &meta.config);
+        self.lay_out_stored(meta, &state, last)
     }
 
     /// Consumers for nats-server's files, by name. Consumers of mirrors and sources are left out, since these create them
@@ -228,7 +272,7 @@ impl Consumers {
                 name: consumer.name.clone(),
                 config: consumer.config.clone(),
             };
-            (meta, to_file(&consumer.state, now))
+            (meta, to_file(&consumer.state, &consumer.config, now))
         });
         files.collect()
     }
@@ -245,9 +289,10 @@ mod tests {
         state.next_sseq = 20;
         state.pending.insert(Pending::new(12, 5, 0));
         state.redelivered.insert(12, 3);
-        let file = to_file(&state, Now::at(0));
+        let config = ConsumerConfig::default();
+        let file = to_file(&state, &config, Now::at(0));
         assert_eq!(file.redelivered, [(12, 2)].into());
-        let back = from_file(&ConsumerState::read(&file.write()).unwrap());
+        let back = from_file(&ConsumerState::read(&file.write()).unwrap(), &config);
         assert_eq!((back.delivered(), back.floor), (state.delivered(), state.floor));
         assert_eq!((back.redelivered, back.pending.len()), (state.redelivered, 1));
     }
@@ -264,7 +309,7 @@ mod tests {
             state.pending.insert(Pending::new(n, n, 0));
         }
         let mut text = br#"{"config":{"durable_name":"D"},"state":"#.to_vec();
-        text.extend_from_slice(&encode_state(&state, Now::at(0)));
+        text.extend_from_slice(&encode_state(&state, &ConsumerConfig::default(), Now::at(0)));
         text.push(b'}');
         assert!(text.len() > 1024 * 1024, "only {} bytes", text.len());
         let stored: Stored = json::from_slice(&text).unwrap();

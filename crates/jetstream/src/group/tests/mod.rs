@@ -4,6 +4,7 @@ mod consume;
 mod finished;
 mod lifetimes;
 mod model;
+mod moved;
 mod publish;
 mod refused;
 mod replicas;

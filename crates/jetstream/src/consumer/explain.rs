@@ -5,8 +5,11 @@ use natterjack_jsapi::consumer::PriorityPolicy;
 use natterjack_store::{MsgStore, Seq};
 
 use super::Consumers;
-use super::machine::Consumer;
+use super::machine::{Consumer, wall_ns};
 use crate::clock::Now;
+
+/// A refused pull request explains a consumer's silence for this long, nanoseconds.
+const REFUSED_NS: u64 = 60_000_000_000;
 
 /// A reason why a consumer delivers nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +21,21 @@ pub struct Reason {
     pub text: String,
     /// The way out.
     pub advice: &'static str,
+}
+
+/// `count` things, such as "1 message" or "2 messages".
+fn number(count: usize, one: &str) -> String {
+    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A duration rounded up to seconds, or to milliseconds below a second.
+fn rounded(ns: u64) -> Nanos {
+    let unit = if ns < 1_000_000_000 {
+        1_000_000
+    } else {
+        1_000_000_000
+    };
+    Nanos(i64::try_from(ns.div_ceil(unit).saturating_mul(unit)).unwrap_or(i64::MAX))
 }
 
 impl Consumers {
@@ -58,8 +76,11 @@ impl Consumer {
         let reasons = [
             paused,
             self.without_client(now),
+            self.below_overflow(now),
             self.at_limit(),
             self.held_back(now),
+            self.delayed(now),
+            self.given_up(),
             self.without_message(),
         ];
         reasons.into_iter().flatten().collect()
@@ -69,9 +90,13 @@ impl Consumer {
     fn without_client(&self, now: Now) -> Option<Reason> {
         if self.is_push() {
             return if !self.active {
+                let group = match self.config.deliver_group.as_str() {
+                    "" => String::new(),
+                    group => format!(" in the queue group {group:?}"),
+                };
                 Some(Reason {
                     name: "no_subscriber",
-                    text: format!("nobody listens on {:?}", self.config.deliver_subject),
+                    text: format!("nobody listens on {:?}{group}", self.config.deliver_subject),
                     advice: "start the application, and check its permission to subscribe",
                 })
             } else if self.flow.is_full() {
@@ -89,6 +114,16 @@ impl Consumer {
             .iter()
             .filter(|request| !request.is_expired(now))
             .count();
+        if waiting == 0
+            && let Some((line, at)) = &self.refused
+            && now.mono_ns.saturating_sub(*at) < REFUSED_NS
+        {
+            return Some(Reason {
+                name: "request_refused",
+                text: format!("the last request for messages was refused: {line}"),
+                advice: "change the client's requests, or the consumer's limits",
+            });
+        }
         if waiting == 0 {
             return Some(Reason {
                 name: "no_request",
@@ -101,10 +136,73 @@ impl Consumer {
         is_other.then(|| Reason {
             name: "pinned",
             text: format!(
-                "{waiting} requests wait, none of them from the pinned client {}",
-                self.pin.id()
+                "the pinned client {} does not ask, and others wait with {}",
+                self.pin.id(),
+                number(waiting, "request")
             ),
             advice: "wait until the pin ends, or take it away with `consumer unpin`",
+        })
+    }
+
+    /// All waiting requests have an overflow threshold that is not reached.
+    fn below_overflow(&self, now: Now) -> Option<Reason> {
+        let open = || (0..self.waiting.len()).filter(|at| !self.waiting[*at].is_expired(now));
+        let is_below = self.config.priority_policy == PriorityPolicy::Overflow
+            && !self.is_done()
+            && open().next().is_some()
+            && !open().any(|at| self.is_eligible(at));
+        is_below.then(|| Reason {
+            name: "overflow",
+            text: format!(
+                "all requests wait for a larger backlog than {} pending and {} unacknowledged",
+                self.num_pending,
+                self.state.pending.len()
+            ),
+            advice: "start a client without min_pending and min_ack_pending, or lower them",
+        })
+    }
+
+    /// Whether no message is new or due for redelivery.
+    fn is_done(&self) -> bool {
+        self.num_pending == 0 && self.redeliver.is_empty()
+    }
+
+    /// Delays of NAKs hold the only messages that could go.
+    fn delayed(&self, now: Now) -> Option<Reason> {
+        if !self.is_done() && !self.is_at_limit() {
+            return None;
+        }
+        let left = || {
+            let ends = self.state.pending.iter().map(|pending| pending.delayed_until);
+            ends.filter_map(|until| until.checked_sub(wall_ns(now)).filter(|left| *left > 0))
+        };
+        let first = rounded(left().min()?);
+        Some(Reason {
+            name: "delayed",
+            text: format!(
+                "the redelivery of {} is delayed, the first by {first}",
+                number(left().count(), "message")
+            ),
+            advice: "wait, or have the client NAK with a shorter delay",
+        })
+    }
+
+    /// Messages have reached `max_deliver`, and no others are left.
+    fn given_up(&self) -> Option<Reason> {
+        if !self.is_done() {
+            return None;
+        }
+        let counted = self.state.redelivered.keys();
+        let count = counted
+            .filter(|sseq| !self.state.pending.contains(**sseq))
+            .count();
+        (count > 0).then(|| Reason {
+            name: "max_deliver",
+            text: format!(
+                "{} reached max_deliver without an acknowledgement",
+                number(count, "message")
+            ),
+            advice: "look why the client does not acknowledge; reset the consumer to deliver them again",
         })
     }
 
@@ -113,8 +211,8 @@ impl Consumer {
         self.is_at_limit().then(|| Reason {
             name: "max_ack_pending",
             text: format!(
-                "{} messages wait for their acknowledgement, as many as max_ack_pending allows",
-                self.state.pending.len()
+                "it waits for the acknowledgement of {}, as many as max_ack_pending allows",
+                number(self.state.pending.len(), "message")
             ),
             advice: "acknowledge them, or raise the limit",
         })
@@ -126,7 +224,7 @@ impl Consumer {
             .hold_until
             .checked_sub(now.mono_ns)
             .filter(|left| *left > 0)?;
-        let left = Nanos(i64::try_from(left).unwrap_or(i64::MAX));
+        let left = rounded(left);
         let why = if self.replaying {
             "the original times of messages hold"
         } else {
@@ -141,12 +239,15 @@ impl Consumer {
 
     /// Nothing is left to deliver.
     fn without_message(&self) -> Option<Reason> {
-        if self.num_pending > 0 || !self.redeliver.is_empty() {
+        if !self.is_done() {
             return None;
         }
         let text = match self.state.pending.len() {
-            0 if self.last_delivered_wall.is_none() => {
-                "no message of the stream matches its filter and start".to_owned()
+            0 if self.state.delivered().consumer == 0 => {
+                format!(
+                    "no message from sequence {} on matches its filter",
+                    self.state.next_sseq
+                )
             }
             0 => "every message was delivered".to_owned(),
             count => format!("every message was delivered, {count} of them without an acknowledgement yet"),

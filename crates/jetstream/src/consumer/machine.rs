@@ -103,6 +103,8 @@ pub struct Consumer {
     pub(crate) held_pending: Option<u64>,
     /// When pull requests without interest were last dropped, monotonic.
     pub(crate) looked_for_deaf: u64,
+    /// Status that ended the last pull request before it got a message, and when, monotonic.
+    pub(crate) refused: Option<(String, u64)>,
     pub(crate) sample: u8,
     pub(crate) pin: super::priority::Pin,
     pub(crate) deltas: Vec<u8>,
@@ -195,6 +197,7 @@ impl Consumer {
             replay_end: parts.replay_end,
             held_pending: None,
             looked_for_deaf: now.mono_ns,
+            refused: None,
             pin: super::priority::Pin::default(),
             deltas: Vec::new(),
             urgent: false,

@@ -74,6 +74,7 @@ impl Consumer {
             Ok(pull) => pull,
             Err(error) => {
                 status(fx, reply, &format!("400 Bad Request - {error}"), "");
+                self.refused = Some(("400 Bad Request".to_owned(), now.mono_ns));
                 return;
             }
         };
@@ -81,8 +82,10 @@ impl Consumer {
         let grouped = body.trim_ascii().starts_with(b"{");
         if let Some(line) = self.refuse_pull(&pull, grouped) {
             status(fx, reply, &line, "");
+            self.refused = Some((line, now.mono_ns));
             return;
         }
+        self.refused = None;
         self.end_requests(now, false, fx);
         if pull.no_wait && self.refuse_no_wait(&pull, reply, fx) {
             return;
@@ -227,7 +230,9 @@ impl Consumer {
             let w = &self.waiting[at];
             if w.bytes_limited && size > w.bytes {
                 let w = self.waiting.remove(at)?;
-                status(fx, &w.reply, "409 Message Size Exceeds MaxBytes", &w.rest());
+                let line = "409 Message Size Exceeds MaxBytes";
+                status(fx, &w.reply, line, &w.rest());
+                self.refused = (w.delivered == 0).then(|| (line.to_owned(), now.mono_ns));
                 continue;
             }
             return Some(at);

@@ -337,6 +337,24 @@ fn each_server_shows_the_consumers_of_its_replica() -> Outcome {
         }
         groups.dedup();
         assert_eq!(groups.len(), 1, "{groups:?}");
+        // Only the server that serves the consumer reports on it.
+        let serving = ["n1", "n2", "n3"].iter().position(|name| *name == first);
+        let serving = serving.ok_or("no such server")?;
+        eventually("the stalled consumer", SOON, || async {
+            let page = servers[serving].page("/slowz").await?;
+            Ok(page.contains("no_request").then_some(()))
+        })
+        .await?;
+        for (at, server) in servers.iter().enumerate() {
+            let is_stalled = server.page("/slowz").await?.contains("no_request");
+            let metrics = server.page("/metrics?names=own").await?;
+            let is_counted = metrics.contains("natterjack_consumer_pending_messages{");
+            assert_eq!(
+                (is_stalled, is_counted),
+                (at == serving, at == serving),
+                "server {at}"
+            );
+        }
         Ok(())
     })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use natterjack_jetstream::SeenConsumer;
-use natterjack_jetstream::consumer::Reason;
+use natterjack_jetstream::consumer::{Consumers, Reason};
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
@@ -192,7 +192,7 @@ impl Stream {
     /// Infos on all consumers that this server serves.
     pub(crate) async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
         let infos = self.ask(|owner| {
-            let ids: Vec<u32> = owner.group.consumers().ids().collect();
+            let ids = served_here(owner.group.consumers());
             let now = clock::now();
             ids.iter()
                 .filter_map(|id| owner.group.consumer_info(*id, now))
@@ -200,6 +200,14 @@ impl Stream {
         });
         infos.await.unwrap_or_default()
     }
+}
+
+/// Consumers that this server serves. The stream's leader knows neither the clients nor the pending count of others.
+fn served_here(consumers: &Consumers) -> Vec<u32> {
+    consumers
+        .ids()
+        .filter(|id| consumers.served_by(*id).is_none())
+        .collect()
 }
 
 /// A consumer with an undelivered message.
@@ -223,7 +231,7 @@ impl Stream {
     /// Consumers whose next message has waited for at least `least_ns`.
     pub(crate) async fn waiting_consumers(&self, least_ns: i64) -> Vec<Waiting> {
         let found = self.ask(move |owner| {
-            let ids: Vec<u32> = owner.group.consumers().ids().collect();
+            let ids = served_here(owner.group.consumers());
             let now = clock::now();
             let waiting = |id: &u32| {
                 let next_ns = owner.group.next_ts_ns(*id)?;

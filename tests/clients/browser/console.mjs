@@ -105,6 +105,25 @@ const cases = {
     }
   },
 
+  async names_the_server_that_serves_a_consumer(nc, server) {
+    await fill(nc);
+    const page = await open(server);
+    // The pages of a follower: it has the consumers, and another server serves them.
+    const change = (path, edit) => page.route(path, async (route) => {
+      const json = await (await route.fetch()).json();
+      edit(json);
+      await route.fulfill({ json });
+    });
+    await change(/slowz/, (slowz) => { slowz.consumers = []; });
+    await change(/jsz/, (jsz) => {
+      const streams = jsz.account_details.flatMap((account) => account.stream_detail ?? []);
+      for (const consumer of streams.flatMap((stream) => stream.consumer_detail ?? [])) consumer.cluster = { leader: "south" };
+    });
+    await page.getByRole("row", { name: /^shipping ORDERS · SHOP served by south 45/ }).waitFor();
+    await page.getByText("Nothing is slow or stalled on this server.").waitFor();
+    await page.context().close();
+  },
+
   async works_by_keyboard(nc, server) {
     await fill(nc);
     const page = await open(server);

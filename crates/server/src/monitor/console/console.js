@@ -340,9 +340,9 @@ const streamsTable = Table($("streams-table"), {
 });
 
 const consumersTable = Table($("consumers-table"), {
-  caption: "Consumers of the streams that this server leads",
+  caption: "Consumers of the streams on this server",
   key: (c) => c.key,
-  empty: "There are no consumers to show. In a cluster, the server that leads a stream lists its consumers.",
+  empty: "There are no consumers to show.",
   columns: [
     { name: "Consumer", text: (c) => c.name, second: (c) => `${c.stream_name} · ${c.account}`, value: (c) => c.name },
     { name: "State", text: (c) => c.state, value: (c) => c.state, tone: (c) => c.tone },
@@ -538,9 +538,18 @@ async function round() {
   for (const consumer of consumers) {
     consumer.reasons = stalled.get(consumer.key) ?? [];
     const reason = consumer.reasons[0]?.reason;
-    consumer.state = reason ? reason.replaceAll("_", " ") : consumer.num_pending ? "delivering" : "up to date";
-    consumer.tone = reason ? "warn" : "good";
+    // Only the server that serves a consumer knows whether it is stalled.
+    const leader = consumer.cluster ? consumer.cluster.leader : varz.server_name;
+    consumer.isElsewhere = Boolean(leader) && leader !== varz.server_name;
+    if (reason) [consumer.state, consumer.tone] = [reason.replaceAll("_", " "), "warn"];
+    else if (!leader) [consumer.state, consumer.tone] = ["no leader", "bad"];
+    else if (consumer.isElsewhere) [consumer.state, consumer.tone] = [`served by ${leader}`, "muted"];
+    else [consumer.state, consumer.tone] = [consumer.num_pending ? "delivering" : "up to date", "good"];
   }
+  const others = [...new Set(consumers.filter((c) => c.isElsewhere).map((c) => c.cluster.leader))].sort();
+  put($("calm"), `Nothing is slow or stalled${others.length ? " on this server" : ""}.`);
+  put($("elsewhere"), others.length ? `Consumers that other servers serve are checked by the console there: ${others.join(", ")}.` : "");
+  $("elsewhere").hidden = others.length === 0;
   showTiles(varz, jsz, sample(varz, streams));
   const servers = serversOf(varz, jsz, routez, gatewayz, leafz);
   showTroubles(troublesOf(health, slowz, servers, streams));

@@ -174,6 +174,7 @@ const cases = {
     await log_in("clerk", "s3cret-word");
     await page.getByText('{"order":45,"shoes":"<b>red</b>"}').waitFor();
     assert.equal(await page.locator("#messages li").count(), 20);
+    await page.locator("#older:focus").waitFor();
     await picture(page, "console-messages");
     await page.getByRole("button", { name: "Older" }).click();
     await page.getByText('"order":6,').waitFor();

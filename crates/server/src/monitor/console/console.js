@@ -272,7 +272,7 @@ function troublesOf(health, slowz, servers, streams) {
   }
   for (const c of slowz.consumers) {
     found.push({ key: `consumer ${c.account} ${c.stream} ${c.consumer}`, title: `Consumer ${c.consumer} of ${c.stream}`,
-      waits: `${count(c.pending_messages)} messages wait, for ${since(c.since)}`,
+      waits: `${count(c.pending_messages)} ${c.pending_messages === 1 ? "message waits" : "messages wait"}, for ${since(c.since)}`,
       text: c.reasons.map((r) => r.text).join("; "), advice: c.reasons[0]?.advice ?? "" });
   }
   for (const c of slowz.closed_clients) {
@@ -375,7 +375,7 @@ const serversTable = Table($("servers-table"), {
   columns: [
     { name: "Name", text: (s) => s.name, second: (s) => s.kind, value: (s) => s.name },
     { name: "State", text: (s) => s.state, value: (s) => s.state, tone: (s) => s.tone },
-    { name: "Round trip", number: true, text: (s) => s.rtt || "–" },
+    { name: "Round trip", number: true, text: (s) => s.rtt?.replace(/(\.\d)\d+/, "$1") || "–" },
     { name: "Backlog", number: true, wide: true, text: (s) => bytes(s.pending), value: (s) => s.pending },
     { name: "Received", number: true, wide: true, text: (s) => count(s.in), value: (s) => s.in },
     { name: "Sent", number: true, wide: true, text: (s) => count(s.out), value: (s) => s.out },
@@ -477,6 +477,9 @@ const peek = {
     this.next = last + 1;
     put($("peek-range"), messages.length ? `${whole.format(messages[0].seq)} to ${whole.format(last)}` : "No messages here.");
     $("messages").replaceChildren(...messages.reverse().map(message));
+    // The login form is hidden now, and the button that was pressed may be disabled.
+    const usable = [$("older"), $("newer"), $("peek-close")].filter((button) => !button.disabled);
+    if (!usable.includes(document.activeElement)) usable[0].focus();
   },
 };
 

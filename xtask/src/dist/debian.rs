@@ -28,7 +28,7 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
     )?;
     copy(&template("nats.conf"), &tree.join("etc/natterjack/nats.conf"))?;
     copy(&parts.licences, &tree.join("usr/share/doc/natterjack/copyright"))?;
-    copy_all(&parts.manual, &tree.join("usr/share/man/man1"))?;
+    copy_all(&parts.manual, &tree.join("usr/share/man"))?;
     for (shell, place) in [
         ("bash", "usr/share/bash-completion/completions"),
         ("zsh", "usr/share/zsh/vendor-completions"),

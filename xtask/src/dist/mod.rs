@@ -3,6 +3,7 @@
 
 mod debian;
 mod licences;
+mod manual;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -32,6 +33,7 @@ struct Parts {
     tool: PathBuf,
     /// Completions, in a folder for each shell.
     completions: PathBuf,
+    /// Manual pages, in a folder for each section.
     manual: PathBuf,
     licences: PathBuf,
 }
@@ -83,9 +85,8 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
         ensure!(script.status.success(), "no completions for {shell}");
         write(&completions.join(shell).join(name), &script.stdout)?;
     }
-    std::fs::create_dir_all(&manual)?;
-    let pages = Command::new(&tool).arg("man").arg(&manual).output()?;
-    ensure!(pages.status.success(), "no manual pages");
+    let server = built.join("natterjack-server");
+    write_manual(&manual, &tool, &server)?;
     let licences = own.join("LICENCES.txt");
     write(&licences, licences::list(workspace)?.as_bytes())?;
     let manifest = std::fs::read_to_string(workspace.root.join("Cargo.toml"))?;
@@ -94,12 +95,27 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
     Ok(Parts {
         version: version.context("the workspace has no version")?.to_owned(),
         machine: host.split('-').next().unwrap_or_default().to_owned(),
-        server: built.join("natterjack-server"),
+        server,
         tool,
         completions,
         manual,
         licences,
     })
+}
+
+/// Writes the manual pages of both programs into `folder`.
+fn write_manual(folder: &Path, tool: &Path, server: &Path) -> Result<()> {
+    let commands = folder.join("man1");
+    std::fs::create_dir_all(&commands)?;
+    let pages = Command::new(tool).arg("man").arg(&commands).output()?;
+    ensure!(pages.status.success(), "no manual pages");
+    let usage = Command::new(server).arg("--help").output()?;
+    ensure!(usage.status.success(), "the server prints no help");
+    let page = manual::page(&String::from_utf8(usage.stdout)?);
+    for name in ["natterjack-server.8", "nats-server.8"] {
+        write(&folder.join("man8").join(name), page.as_bytes())?;
+    }
+    Ok(())
 }
 
 /// Writes a file, and the folders above it.

@@ -155,6 +155,10 @@ fn tarball(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<String
     copy_all(&parts.completions, &tree.join("completions"))?;
     copy_all(&parts.manual, &tree.join("man"))?;
     copy(&parts.licences, &tree.join("LICENCES.txt"))?;
+    copy(
+        &workspace.root.join("crates/server/LICENSE"),
+        &tree.join("LICENSE"),
+    )?;
     copy(&workspace.root.join("README.md"), &tree.join("README.md"))?;
     for file in ["natterjack.service", "nats.conf"] {
         copy(&workspace.root.join(TEMPLATES).join(file), &tree.join(file))?;

@@ -77,7 +77,7 @@ async fn fill_plain(client: &Client, replicas: u64) -> Outcome {
         ask(client, "STREAM.MSG.DELETE.PLAIN", request).await?;
     }
     let config = json!({"durable_name": "WORK", "ack_policy": "explicit", "ack_wait": 3_600_000_000_000u64,
-        "filter_subject": "p.1"});
+        "filter_subject": "p.1", "num_replicas": replicas});
     let request = json!({"stream_name": "PLAIN", "config": config});
     ask(client, "CONSUMER.CREATE.PLAIN.WORK", request).await?;
     let mut inbox = client.subscribe("taken").await?;
@@ -410,6 +410,9 @@ async fn fill_cluster(client: &Client) -> Outcome<Vec<Value>> {
     let mut all = contents(client).await?;
     for stream in &mut all {
         stream["config"]["num_replicas"] = 1.into();
+        if let Some(consumer) = stream.get_mut(r#"consumer "WORK""#) {
+            consumer["config"]["num_replicas"] = 1.into();
+        }
     }
     Ok(all)
 }

@@ -128,7 +128,10 @@ fn read(
     let refused = |_| "it was refused".to_owned();
     let mut hand_over = |entries| parts.blocking_send(Part::Messages(entries)).map_err(refused);
     let mut read = messages::read(folder, stream, keys, &mut hand_over)?;
-    let (consumers, damage) = folder::consumers(folder, keys);
+    let (mut consumers, damage) = folder::consumers(folder, keys);
+    for (consumer, _) in &mut consumers {
+        consumer.config.num_replicas = consumer.config.num_replicas.min(1);
+    }
     read.damage.extend(damage);
     let number = consumers.len();
     let sources = folder::sources(folder).unwrap_or_else(|why| {

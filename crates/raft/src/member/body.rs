@@ -98,6 +98,13 @@ impl Members {
         self.voters.iter().any(|set| set.contains(&server))
     }
 
+    /// Whether the servers for which `is_there` holds are a quorum of every set of voters.
+    #[must_use]
+    pub fn has_quorum(&self, is_there: impl Fn(ServerId) -> bool) -> bool {
+        let mut sets = self.voters.iter();
+        sets.all(|set| set.iter().filter(|id| is_there(**id)).count() > set.len() / 2)
+    }
+
     /// All servers, once each.
     #[must_use]
     pub fn all(&self) -> BTreeSet<ServerId> {

@@ -223,12 +223,10 @@ impl Elections {
 
     /// Whether the servers of a quorum are reachable.
     fn hears_quorum(&self, now: Duration, status: &Status, servers: &BTreeMap<ServerId, Heard>) -> bool {
-        let is_there = |id: &&ServerId| {
-            let heard = servers.get(id);
-            **id == self.me || heard.is_some_and(|h| !h.refuses && now.saturating_sub(h.at) <= SILENCE)
-        };
-        let mut sets = status.members.voters.iter();
-        sets.all(|set| set.iter().filter(is_there).count() > set.len() / 2)
+        status.members.has_quorum(|id| {
+            let heard = servers.get(&id);
+            id == self.me || heard.is_some_and(|h| !h.refuses && now.saturating_sub(h.at) <= SILENCE)
+        })
     }
 
     /// Whether the leader is lost, or there is none.

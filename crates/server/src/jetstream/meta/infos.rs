@@ -24,7 +24,6 @@ use super::super::stream_task::ServedBy;
 use super::group::MetaGroup;
 use super::held::Replica;
 use super::questions::{Changed, Uses};
-use super::quorum::has_quorum;
 use crate::clock;
 use crate::peers::Peer;
 
@@ -142,7 +141,8 @@ impl MetaGroup {
             return Some(self.peers.me());
         }
         // A member remembers its last leader while there is no other.
-        let is_led = has_quorum(&status.members, &self.peers.there());
+        let there = self.peers.there();
+        let is_led = status.members.has_quorum(|id| there.contains(&id));
         status.leader.filter(|_| is_led)
     }
 
@@ -322,7 +322,8 @@ impl MetaGroup {
     pub(crate) fn is_current(&self) -> bool {
         let status = self.status();
         let there = self.peers.there();
-        status.leader.is_some_and(|leader| there.contains(&leader)) && has_quorum(&status.members, &there)
+        let is_there = |id: ServerId| there.contains(&id);
+        status.leader.is_some_and(is_there) && status.members.has_quorum(is_there)
     }
 
     /// A stream that is placed here and is missing, or whose member has ended: its account, its name, and the reason.

@@ -45,16 +45,10 @@ impl Stranded {
     }
 }
 
-/// Whether the servers that are `there` can decide in a group of `members`.
-pub(super) fn has_quorum(members: &Members, there: &BTreeSet<ServerId>) -> bool {
-    let mut sets = members.voters.iter();
-    sets.all(|set| set.intersection(there).count() * 2 > set.len())
-}
-
 /// The server that speaks for a group without a quorum; `None` if it has one.
 fn speaker(members: &Members, there: &BTreeSet<ServerId>) -> Option<ServerId> {
     let first = members.all().intersection(there).next().copied();
-    first.filter(|_| !has_quorum(members, there))
+    first.filter(|_| !members.has_quorum(|id| there.contains(&id)))
 }
 
 impl MetaGroup {

@@ -53,7 +53,11 @@ fn streams_are_made_served_and_removed_through_any_server() -> Outcome {
         let info = ask(&servers[1], "STREAM.INFO.ONE", "").await?;
         assert_eq!(info.get("alternates"), None, "{info}");
         let mirror = r#"{"name":"COPY","mirror":{"name":"ONE"}}"#;
-        ask(&servers[1], "STREAM.CREATE.COPY", mirror).await?;
+        let made = ask(&servers[1], "STREAM.CREATE.COPY", mirror).await?;
+        assert_eq!(made["did_create"], true, "{made}");
+        let again = ask(&servers[1], "STREAM.CREATE.COPY", mirror).await?;
+        assert_eq!(again["config"]["name"], "COPY", "{again}");
+        assert_eq!(again.get("did_create"), None, "{again}");
         let info = ask(&servers[1], "STREAM.INFO.ONE", "").await?;
         let alike = serde_json::json!([{"name": "COPY", "cluster": "C1"}, {"name": "ONE", "cluster": "C1"}]);
         assert_eq!(info["alternates"], alike);

@@ -249,7 +249,7 @@ impl ApiTask {
             Create::Existing => {
                 let assigned = self.stream_of_list(&later.group, name)?;
                 let version = assigned.version;
-                tokio::spawn(later.served(assigned, version, Changed::Created));
+                tokio::spawn(later.served(assigned, version, Changed::Existing));
                 return Ok(());
             }
         };

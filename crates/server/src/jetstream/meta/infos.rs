@@ -394,7 +394,7 @@ pub(super) async fn answer(
     change: Changed,
 ) -> Option<Vec<u8>> {
     let mut info = stream.ask(|owner| owner.group.info(clock::now())).await?;
-    if change == Changed::Created {
+    if matches!(change, Changed::Created | Changed::Existing) {
         // nats-server does not say here which domain it is in.
         info.domain.clear();
     }
@@ -402,6 +402,7 @@ pub(super) async fn answer(
     let mut out = Vec::new();
     match change {
         Changed::Created => response::created(&mut out, &info),
+        Changed::Existing => response::record(&mut out, "stream_create_response", &info),
         Changed::Updated => response::record(&mut out, "stream_update_response", &info),
         Changed::Returned => response::record(&mut out, "stream_cancel_move_response", &info),
     }

@@ -154,6 +154,8 @@ pub(crate) enum Question {
 pub(crate) enum Changed {
     /// The stream was created.
     Created,
+    /// It exists without having been created by this request: the request was repeated, or restored it.
+    Existing,
     /// It got another configuration or other servers.
     Updated,
     /// Its move was cancelled.

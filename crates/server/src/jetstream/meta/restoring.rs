@@ -258,15 +258,13 @@ impl MetaGroup {
             reply: String::new(),
             group: number,
             index,
-            change: Changed::Created,
+            change: Changed::Existing,
         };
         let leader = *filled.leader.lock();
         let told = match leader {
             Some(leader) => self.ask::<Option<String>>(leader, &question).await.flatten(),
             None => None,
         };
-        let told = told.ok_or(errors::CLUSTER_NOT_AVAIL)?;
-        // It was not made by a request for it.
-        Ok(told.replace(r#","did_create":true"#, "").into_bytes())
+        told.map(String::into_bytes).ok_or(errors::CLUSTER_NOT_AVAIL)
     }
 }

@@ -366,3 +366,29 @@ fn an_accounts_storage_limit_holds_for_all_servers_together() -> Outcome {
         .await
     })
 }
+
+#[test]
+fn consumer_replicas_follow_their_stream() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(3).await?;
+        stream(&servers[0], 3).await?;
+        let client = servers[0].client().await?;
+        for (name, replicas) in [("one", 1), ("three", 3)] {
+            let call = format!("CONSUMER.CREATE.S.{name}");
+            ask_until(&client, &call, &durable(name, replicas), is_done).await?;
+        }
+        for (retention, expected) in [("limits", [0, 1, 2]), ("interest", [0, 2, 2])] {
+            let config = json!({"name": "S", "num_replicas": 2, "retention": retention});
+            ask_until(&client, "STREAM.UPDATE.S", &config, is_done).await?;
+            for (name, replicas) in ["c", "one", "three"].into_iter().zip(expected) {
+                let call = format!("CONSUMER.INFO.S.{name}");
+                let fits = |info: &Value| info["config"]["num_replicas"] == replicas;
+                let info = ask_until(&client, &call, &Value::Null, fits).await?;
+                // Tools update a consumer by sending back the configuration they read.
+                let same = json!({"stream_name": "S", "config": info["config"]});
+                ask_until(&client, &format!("CONSUMER.CREATE.S.{name}"), &same, is_done).await?;
+            }
+        }
+        Ok(())
+    })
+}

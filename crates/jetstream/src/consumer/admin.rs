@@ -1,6 +1,7 @@
 //! Administrators' requests to a consumer: pauses, pins taken away, starts over.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::{GoTime, versioning};
 use natterjack_store::{MsgStore, Seq};
 
@@ -18,7 +19,24 @@ pub(super) fn set_pause(config: &mut ConsumerConfig, until: Option<GoTime>) {
     }
 }
 
+/// Fits a consumer's own number of replicas to its stream: at most the stream's, and exactly that where acks remove
+/// messages.
+pub(super) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
+    let all = stream.num_replicas.max(1);
+    let must_match = config.num_replicas > 0 && stream.retention != Retention::Limits;
+    if must_match || config.num_replicas > all {
+        config.num_replicas = all;
+    }
+}
+
 impl Consumers {
+    /// Fits the consumers to a new configuration of their stream.
+    pub(crate) fn fit_replicas(&mut self, stream: &StreamConfig) {
+        for consumer in self.slots.iter_mut().flatten() {
+            fit_replicas(&mut consumer.config, stream);
+        }
+    }
+
     /// Pauses a consumer until `until`, or resumes it.
     pub fn apply_pause(&mut self, id: u32, until: Option<GoTime>, now: Now, fx: &mut dyn Effects) {
         let Some(consumer) = self.get_mut(id) else { return };

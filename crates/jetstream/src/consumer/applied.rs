@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
 
-use super::admin::set_pause;
+use super::admin::{fit_replicas, set_pause};
 use super::checkpoint::{Kept, decode_list, decode_tail, put, take, take_created};
 use super::start::LastList;
 use super::{Created, Lead, State, delta};
@@ -86,6 +86,11 @@ impl Applied {
     pub(crate) fn apply(&mut self, command: &Command) -> Vec<u32> {
         let mut moved = Vec::new();
         match command {
+            Command::Config(stream) => {
+                for consumer in self.consumers.values_mut() {
+                    fit_replicas(&mut consumer.config, stream);
+                }
+            }
             Command::ConsumerCreate(created) => self.create(created),
             Command::ConsumerUpdate { id, config } => {
                 if let Some(consumer) = self.consumers.get_mut(id) {

@@ -295,6 +295,7 @@ impl StreamGroup {
     fn apply_config(&mut self, config: StreamConfig, now: Now, fx: &mut dyn Effects) -> Outcome {
         let before = self.stream.config.retention;
         let mut gone = Gone::heard(!self.is_deaf());
+        self.consumers.fit_replicas(&config);
         self.stream.apply_config(config, &mut gone);
         self.removed(gone, false, now, fx);
         // Retention changed to `interest`: without consumers all messages leave now; otherwise nats-server waits for

@@ -94,6 +94,10 @@ fn impossible_placements_are_refused_as_by_nats_server() -> Outcome {
             let expected = format!("no suitable peers for placement{text}");
             assert_eq!(named(&answer, "/error/description"), expected);
         }
+        ask(&servers[0], "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        let two = r#"{"stream_name":"S","config":{"durable_name":"c","num_replicas":2}}"#;
+        let answer = ask(&servers[0], "CONSUMER.CREATE.S.c", two).await?;
+        assert_eq!(answer["error"]["err_code"], 10126, "{answer}");
         Ok(())
     })
 }

@@ -58,7 +58,7 @@ fn when(refuse: bool, error: ApiError) -> Result<(), ApiError> {
 pub fn check(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
     // As asked for: corrections below do not lower it.
     let level = versioning::consumer_level(config);
-    // Streams have no more than one copy here.
+    // A single server's answer; a server in a cluster replaces it.
     when(
         config.num_replicas > 1 && around.stream.num_replicas <= 1,
         errors::STREAM_REPLICAS_NOT_SUPPORTED,

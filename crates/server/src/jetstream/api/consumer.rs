@@ -145,8 +145,17 @@ impl Asked {
         let limits = self.account.consumer_limits(owner.group.stream().config())?;
         let admitted = owner
             .group
-            .admit_consumer(wanted, &limits, name, clock::now(), &owner.wire)?;
-        Ok((admitted, copies))
+            .admit_consumer(wanted, &limits, name, clock::now(), &owner.wire);
+        let is_clustered = self.account.jetstream.group().is_some();
+        match admitted {
+            // The stream does not know of the cluster, and takes one replica for a single server.
+            Err(error)
+                if is_clustered && error.err_code == errors::STREAM_REPLICAS_NOT_SUPPORTED.err_code =>
+            {
+                Err(errors::CONSUMER_REPLICAS_EXCEEDS_STREAM)
+            }
+            other => Ok((other?, copies)),
+        }
     }
 
     fn created(&self, owner: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {

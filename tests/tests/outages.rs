@@ -392,3 +392,19 @@ fn consumer_replicas_follow_their_stream() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_move_tells_an_unknown_account_from_an_unknown_stream() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(2).await?;
+        let system = operator(&servers[0]).await?;
+        for verb in ["MOVE", "CANCEL_MOVE"] {
+            for (account, expected) in [("NOBODY", 10035), ("A", 10059)] {
+                let call = format!("ACCOUNT.STREAM.{verb}.{account}.S");
+                let fits = |answer: &Value| answer["error"]["err_code"] == expected;
+                ask_until(&system, &call, &json!({"server": "n1"}), fits).await?;
+            }
+        }
+        Ok(())
+    })
+}

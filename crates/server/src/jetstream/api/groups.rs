@@ -276,8 +276,7 @@ impl MetaGroup {
         name: &str,
         wanted: &Move,
     ) -> Result<String, ApiError> {
-        let assigned = self.read(|registry| registry.stream(account, name).cloned());
-        let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
+        let assigned = self.stream_to_move(account, name)?;
         let server = self.server(&wanted.server);
         let server = server.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)?;
         if !assigned.members.contains(&server) {

@@ -261,8 +261,7 @@ impl ApiTask {
             return false;
         };
         let done = async {
-            let assigned = group.read(|registry| registry.stream(account, stream).cloned());
-            let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
+            let assigned = group.stream_to_move(account, stream)?;
             group.cancel_move(&assigned).await?;
             group.info_after(assigned.group, Changed::Returned).await
         };

@@ -1,6 +1,7 @@
 //! Chooses servers for streams, by this server's knowledge of the others.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use natterjack_jetstream::meta::Assigned;
@@ -14,6 +15,18 @@ use super::questions::Question;
 use crate::peers::Peer;
 
 impl MetaGroup {
+    /// The stream that the system account asks to move, or to move back.
+    ///
+    /// # Errors
+    /// 10035 for an unknown account, 10059 for an unknown stream.
+    pub(crate) fn stream_to_move(&self, account: &str, name: &str) -> Result<Arc<Assigned>, ApiError> {
+        match self.read(|registry| registry.stream(account, name).cloned()) {
+            Some(assigned) => Ok(assigned),
+            None if self.host.accounts().get(account).is_none() => Err(errors::NO_ACCOUNT),
+            None => Err(errors::STREAM_NOT_FOUND),
+        }
+    }
+
     /// Servers for a new stream of this configuration: in `cluster`, that of the requester, unless the configuration names
     /// another.
     ///

@@ -82,10 +82,14 @@ async fn stream(server: &Server, replicas: usize) -> Outcome<Vec<usize>> {
     names(&info).into_iter().map(position).collect()
 }
 
+async fn page(server: &Server, path: &str) -> Outcome<Value> {
+    let text = server.page(path).await?;
+    let (_, body) = text.split_once("\r\n\r\n").ok_or("no head")?;
+    Ok(serde_json::from_str(body)?)
+}
+
 async fn meta(server: &Server) -> Outcome<Value> {
-    let page = server.page("/jsz").await?;
-    let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
-    Ok(serde_json::from_str::<Value>(page)?["meta_cluster"].clone())
+    Ok(page(server, "/jsz").await?["meta_cluster"].clone())
 }
 
 /// Starts servers, and waits until all of them can hold streams.
@@ -405,6 +409,20 @@ fn a_move_tells_an_unknown_account_from_an_unknown_stream() -> Outcome {
                 ask_until(&system, &call, &json!({"server": "n1"}), fits).await?;
             }
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn raftz_has_the_meta_group_under_the_configured_system_account() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(2).await?;
+        for path in ["/raftz", "/raftz?acc=SYS"] {
+            let groups = page(&servers[0], path).await?;
+            assert_eq!(groups["SYS"]["_meta_"]["traffic_account"], "SYS", "{groups}");
+        }
+        let none = servers[0].page("/raftz?acc=A").await?;
+        assert_eq!(none.split(' ').nth(1), Some("200"), "{none}");
         Ok(())
     })
 }

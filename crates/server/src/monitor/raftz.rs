@@ -1,7 +1,6 @@
 //! `/raftz`: the replicated groups with a member on this server, as their members know them.
 
 use hyper::StatusCode;
-use natterjack_auth::SYSTEM_ACCOUNT;
 use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_raft::member::{ServerId, Status, server_key};
 use natterjack_store::LogIndex;
@@ -20,7 +19,7 @@ fn index(at: Option<LogIndex>) -> u64 {
 }
 
 /// All about one group. Sizes of logs in bytes are not known by group: one journal has them all.
-fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer]) -> Value {
+fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], system: &str) -> Value {
     let members = status.members.all();
     let voters = status
         .members
@@ -70,7 +69,7 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer]) -
         "pterm": status.term,
         "pindex": last,
         "system_account": true,
-        "traffic_account": SYSTEM_ACCOUNT,
+        "traffic_account": system,
         "wal": {
             "messages": (last + 1).saturating_sub(first),
             "first_seq": first,
@@ -84,10 +83,10 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer]) -
     page
 }
 
-fn groups(meta: &MetaGroup, account: &str) -> Map<String, Value> {
+fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
     let (me, peers) = (meta.peers.me(), meta.peers.all());
-    if account == SYSTEM_ACCOUNT {
-        let page = group(me, &meta.status(), None, &peers);
+    if account == system {
+        let page = group(me, &meta.status(), None, &peers, system);
         return Map::from_iter([(META_NAME.to_owned(), page)]);
     }
     let held = meta.held.all().into_iter();
@@ -97,7 +96,7 @@ fn groups(meta: &MetaGroup, account: &str) -> Map<String, Value> {
         let is_alone = assigned.members.len() == 1 && status.members.all().len() <= 1;
         let is_wanted = assigned.account == account && !is_alone;
         is_wanted.then(|| {
-            let page = group(me, &status, replica.leads_since(), &peers);
+            let page = group(me, &status, replica.leads_since(), &peers, system);
             (assigned.raft_group(), page)
         })
     });
@@ -107,16 +106,19 @@ fn groups(meta: &MetaGroup, account: &str) -> Map<String, Value> {
 /// The page: the groups of the account `acc`, by default the system's, or the one named by `group`.
 pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
     let account = query.text("acc").filter(|account| !account.is_empty());
-    let account = account.unwrap_or(SYSTEM_ACCOUNT);
-    let mut found = server
+    let system = server.system_account();
+    let account = account.unwrap_or(system);
+    let found = server
         .jetstream()
-        .and_then(|jetstream| Some(groups(jetstream.group()?, account)))
-        .unwrap_or_default();
+        .and_then(|jetstream| Some(groups(jetstream.group()?, account, system)));
+    let Some(mut found) = found else {
+        return (StatusCode::NOT_FOUND, json!({}));
+    };
     if let Some(wanted) = query.text("group").filter(|group| !group.is_empty()) {
         found.retain(|name, _| name == wanted);
     }
     if found.is_empty() {
-        return (StatusCode::NOT_FOUND, json!({}));
+        return (StatusCode::OK, json!({}));
     }
     (StatusCode::OK, json!({ account: found }))
 }

@@ -147,6 +147,20 @@ async def case_three_servers():
         assert {route["remote_name"] for route in routes["routes"]} == {"n1", "n2"}
 
 
+async def case_routez_details_the_interest_of_other_servers():
+    async with cluster([binary()] * 2) as servers:
+        listener = await client(servers[1])
+        await listener.subscribe("work", queue="workers")
+
+        def details():
+            routes = page(servers[0], "/routez?subs=detail")["routes"]
+            subs = [sub for route in routes for sub in route.get("subscriptions_list_detail", [])]
+            return [(sub["qgroup"], sub["sid"]) for sub in subs if sub["subject"] == "work"]
+
+        await eventually("the subscription", lambda: details() == [("workers", "R X work workers")])
+        await listener.close()
+
+
 async def case_one_connection_for_everything():
     async with cluster([binary()] * 2, "pool_size: -1, authorization { user: u, password: p }") as servers:
         await exchange(servers)

@@ -8,11 +8,11 @@ use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::varz::{expiry, seconds, span};
-use super::{Refusal, extend};
+use super::{Refusal, extend, subsz};
 use crate::clock;
 use crate::route::link::Route;
 use crate::route::members::Slot;
-use crate::router::sub::Target;
+use crate::router::sub::{Sub, Target};
 use crate::server::Server;
 
 /// The page.
@@ -23,10 +23,23 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         .get()
         .map_or_else(Vec::new, |cluster| cluster.routes());
     routes.sort_unstable_by_key(|route| route.conn.id);
-    let with_subs = query.switch("subs")?;
+    let detail = query.text("subs") == Some("detail");
+    let with_subs = detail || query.switch("subs")?;
+    let key = if detail {
+        "subscriptions_list_detail"
+    } else {
+        "subscriptions_list"
+    };
     let listed: Vec<Value> = routes
         .iter()
-        .map(|route| line(route, now, with_subs.then(|| interest(server, route))))
+        .map(|route| {
+            line(
+                route,
+                now,
+                key,
+                with_subs.then(|| interest(server, route, detail)),
+            )
+        })
         .collect();
     let mut page = Map::new();
     page.insert("server_id".into(), server.id.clone().into());
@@ -36,22 +49,33 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     Ok(page.into())
 }
 
-/// The other server's interest over `route`.
-fn interest(server: &Server, route: &Arc<Route>) -> Vec<String> {
+/// A subscription of another server with its details. Its `sid` is nats-server's key for it.
+fn detailed(account: &str, sub: &Sub, route: &Route) -> Value {
+    let mut entry = subsz::entry(None, sub, route.conn.id);
+    let line = crate::route::interest::line(sub);
+    entry["sid"] = format!("R {account} {}", String::from_utf8_lossy(&line)).into();
+    entry
+}
+
+/// The other server's interest over `route`: subjects, or with `detail` whole subscriptions.
+fn interest(server: &Server, route: &Arc<Route>, detail: bool) -> Vec<Value> {
     let mut subjects = Vec::new();
     for account in server.accounts.all() {
         account.sublist.read().all(&mut |sub| {
             if let Target::Route(remote) = &sub.0.target
                 && Arc::ptr_eq(&remote.route, route)
             {
-                subjects.push(String::from_utf8_lossy(&sub.0.subject).into_owned());
+                subjects.push(match detail {
+                    true => detailed(&account.name, &sub.0, route),
+                    false => Value::from(String::from_utf8_lossy(&sub.0.subject).into_owned()),
+                });
             }
         });
     }
     subjects
 }
 
-fn line(route: &Route, now: GoTime, subjects: Option<Vec<String>>) -> Value {
+fn line(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> Value {
     let conn = &route.conn;
     let last = conn.last_activity_ns.load(Relaxed);
     let (out_msgs, out_bytes) = conn.outbound.counts();
@@ -76,7 +100,7 @@ fn line(route: &Route, now: GoTime, subjects: Option<Vec<String>>) -> Value {
         "subscriptions": route.subscriptions.load(Relaxed),
     });
     if let Some(subjects) = subjects.filter(|subjects| !subjects.is_empty()) {
-        line["subscriptions_list"] = subjects.into();
+        line[key] = subjects.into();
     }
     if let Slot::Account(name) = &route.slot {
         line["account"] = name.to_string().into();

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, fill, free_ports, run_within, within};
+use natterjack_tests::{
+    Options, Outcome, Server, api, cluster, eventually, fill, free_ports, run_within, within,
+};
 use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -130,6 +132,67 @@ fn a_mapping_has_destinations_for_one_cluster() -> Outcome {
             client.publish(subject, "".into()).await?;
             let message = within("a message", SOON, async { Ok(heard.next().await) }).await?;
             assert_eq!(message.ok_or("closed")?.subject.as_str(), wanted);
+        }
+        Ok(())
+    })
+}
+
+/// Waits until `server` has `count` routes.
+async fn has_routes(server: &Server, count: usize) -> Outcome {
+    eventually("the routes", SOON, || async {
+        let page = server.page("/routez").await?;
+        Ok((page.matches("\"remote_id\"").count() == count).then_some(()))
+    })
+    .await
+}
+
+/// Waits until messages on `subject` get from one client to the other.
+async fn reaches(from: &Client, to: &Client, subject: String) -> Outcome {
+    let mut inbox = to.subscribe(subject.clone()).await?;
+    let publishing = eventually("a message", SOON, || async {
+        from.publish(subject.clone(), "x".into()).await?;
+        Ok(None::<()>)
+    });
+    tokio::select! {
+        late = publishing => late,
+        message = inbox.next() => message.map(drop).ok_or_else(|| "the subscription ended".into()),
+    }
+}
+
+#[test]
+fn a_reload_changes_the_pool_and_the_dedicated_accounts() -> Outcome {
+    run_within(LIMIT, async {
+        let ports = free_ports(2)?;
+        let config = |port: u16, more: &str| {
+            let cluster = format!("cluster {{ name: C, listen: \"127.0.0.1:{port}\"\n{more} }}");
+            format!("http_port: -1\naccounts {{ A {{ users: [{{user: a, password: p}}] }} }}\n{cluster}")
+        };
+        let launch = |text: String| {
+            Server::launch(Options {
+                config: Some(text),
+                bare: true,
+                ..Options::default()
+            })
+        };
+        // Only the second server connects, so it has to learn which connections the first one wants.
+        let mut first = launch(config(ports[0], "")).await?;
+        let second = launch(config(
+            ports[1],
+            &format!("routes: [\"nats://127.0.0.1:{}\"]", ports[0]),
+        ))
+        .await?;
+        has_routes(&second, 4).await?;
+        let (one, other) = (connect(&first, "a").await?, connect(&second, "a").await?);
+        for (more, routes) in [
+            ("pool_size: 5", 6),
+            ("accounts: [A]", 5),
+            ("pool_size: -1", 1),
+            ("", 4),
+        ] {
+            first.reload(&config(ports[0], more)).await?;
+            has_routes(&first, routes).await?;
+            reaches(&one, &other, format!("there.{routes}")).await?;
+            reaches(&other, &one, format!("back.{routes}")).await?;
         }
         Ok(())
     })

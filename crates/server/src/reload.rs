@@ -193,6 +193,8 @@ fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
             fresh.tls.clone_from(&before.tls);
             fresh.routes.clone_from(&before.routes);
             fresh.compression.clone_from(&before.compression);
+            fresh.pool_size = before.pool_size;
+            fresh.accounts.clone_from(&before.accounts);
             (fresh.import, fresh.export) = (before.import.clone(), before.export.clone());
             *fresh == cluster.options
         }

@@ -207,6 +207,9 @@ pub struct RouteInfo {
     /// Natterjack sends it.
     #[serde(skip_serializing_if = "is_default")]
     pub nj_first: bool,
+    /// Accounts for which it wants a connection of their own. Only Natterjack sends it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nj_accounts: Vec<String>,
 }
 
 impl RouteInfo {

@@ -136,7 +136,7 @@ pub(super) fn settings(server: &Server) -> Value {
     if tls.is_some() {
         (page["tls_required"], page["tls_verify"]) = (true.into(), true.into());
     }
-    page["pool_size"] = match cluster.options.pool_size {
+    page["pool_size"] = match cluster.pool_size() {
         0 => (-1).into(),
         size => size.into(),
     };

@@ -67,6 +67,7 @@ async fn admit(
     address: SocketAddr,
     counted: unauthenticated::Slot,
 ) {
+    let pool_size = cluster.pool_size();
     let mut info = Vec::new();
     if cluster.tls.load().is_none() {
         cluster.info(&server, stream.local_addr().ok()).encode(&mut info);
@@ -80,7 +81,11 @@ async fn admit(
             cluster,
             stream,
             address,
-            Origin::Accepted { at_ns, counted },
+            Origin::Accepted {
+                at_ns,
+                counted,
+                pool_size,
+            },
         )
         .await;
     }
@@ -131,6 +136,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
             continue;
         };
         let mut pause = PAUSE;
+        let mut retries = cluster.options.connect_retries;
         let reached = connect(&server, &cluster, &url, slot, why == Why::Configured).await;
         match reached {
             Ok(Reached::Oneself) => return,
@@ -141,6 +147,8 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
             }
             Ok(Reached::Lost) => {
                 failed += 1;
+                // The server is there: a reload on either side ends handshakes.
+                retries = retries.max(1);
                 // The other server may have closed it in favour of its own, which is then there at once or not at all.
                 if failed == 1 {
                     pause = Duration::ZERO;
@@ -157,7 +165,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
                 }
             }
         }
-        if why != Why::Configured && failed > cluster.options.connect_retries {
+        if why != Why::Configured && failed > retries {
             return;
         }
         if cluster.options.connect_backoff {

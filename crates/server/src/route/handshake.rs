@@ -17,6 +17,13 @@ use crate::gateway::replies;
 use crate::server_link::{Heard, Refused, level};
 
 impl Task {
+    /// This server's INFO for the handshake.
+    fn own_info(&self, local: Option<SocketAddr>) -> RouteInfo {
+        let mut info = self.cluster.info(&self.server, local);
+        info.route_pool_size = i64::try_from(self.pool_size).unwrap_or(0);
+        info
+    }
+
     /// Sends CONNECT from the dialling server, INFO from the accepting one.
     pub(super) fn greet(&self, local: Option<SocketAddr>) {
         let mut line = Vec::new();
@@ -35,7 +42,7 @@ impl Task {
                 .unwrap_or_default();
             connect.encode(&mut line);
         } else if self.link.conn.io.tls().is_some() {
-            self.cluster.info(&self.server, local).encode(&mut line);
+            self.own_info(local).encode(&mut line);
         }
         self.link.say(&line);
         self.link.flush();
@@ -151,7 +158,7 @@ impl Task {
         let mode = self.cluster.compression().agreed(&info.compression);
         self.link.compression = Some(mode);
         let Some(level) = level(mode, 0) else { return false };
-        let mut own = self.cluster.info(&self.server, self.link.conn.io.local_address());
+        let mut own = self.own_info(self.link.conn.io.local_address());
         own.compression = mode.name().into();
         let mut line = Vec::new();
         own.encode(&mut line);
@@ -180,13 +187,13 @@ impl Task {
         if !self.cluster.is_ours(&info.cluster, info.cluster_dynamic) {
             return Err(self.other_cluster(&info.cluster));
         }
-        let pool = agreed(self.cluster.options.pool_size, info.route_pool_size);
+        let pool = agreed(self.pool_size, info.route_pool_size);
         let slot = self.slot(info, pool)?;
         if matches!(slot, Slot::Account(_)) {
             self.link.parser.scope = Scope::OneAccount;
         }
         if let Origin::Dialled { .. } = &self.origin {
-            let mut own = self.cluster.info(&self.server, self.link.conn.io.local_address());
+            let mut own = self.own_info(self.link.conn.io.local_address());
             match &slot {
                 Slot::Pool(index) => own.route_pool_idx = i64::try_from(*index).unwrap_or(0),
                 Slot::Account(name) => own.route_account = name.to_string(),
@@ -251,11 +258,15 @@ impl Task {
             return Ok(Slot::Every);
         }
         if let Origin::Dialled { slot, .. } = &self.origin {
-            return Ok(slot.clone());
+            // A reload may have shrunk the pool since the slot was chosen.
+            let is_gone = matches!(slot, Slot::Pool(index) if *index >= pool);
+            return Ok(if is_gone { Slot::Pool(0) } else { slot.clone() });
         }
         if !info.route_account.is_empty() {
             let name = &info.route_account;
-            if self.server.accounts.get(name).is_none() {
+            // A resolver may not have fetched a listed account yet.
+            let is_listed = self.cluster.live.load().accounts.contains(name);
+            if !is_listed && self.server.accounts.get(name).is_none() {
                 let name = natterjack_proto::quote::quote(name.as_bytes());
                 return wrong(
                     format!("No route for account {name}"),

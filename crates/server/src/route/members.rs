@@ -40,8 +40,8 @@ pub(crate) enum Surplus {
 pub(crate) struct Added<R> {
     /// Whether it is the first to its server.
     pub(crate) is_first: bool,
-    /// The connection whose slot it took.
-    pub(crate) replaces: Option<R>,
+    /// Connections to close: the one whose slot it took, or all those of a pool of another size.
+    pub(crate) replaces: Vec<R>,
 }
 
 /// Connected servers, by id.
@@ -76,6 +76,11 @@ impl<R: Clone> Members<R> {
         }
     }
 
+    /// Replaces the accounts with a dedicated connection. The caller closes all connections.
+    pub(crate) fn dedicate(&mut self, dedicated: Vec<Box<str>>) {
+        self.dedicated = dedicated;
+    }
+
     /// Adds a connection to the server of `info`. It takes its slot from one that `yields`.
     pub(crate) fn add(
         &mut self,
@@ -86,12 +91,20 @@ impl<R: Clone> Members<R> {
         yields: impl FnOnce(&R) -> bool,
     ) -> Result<Added<R>, Surplus> {
         if let Some(remote) = self.remotes.get_mut(&info.server_id) {
+            remote.info.nj_accounts.clone_from(&info.nj_accounts);
+            let mut replaces = Vec::new();
+            if remote.pool != pool {
+                // A reload changed the size, and accounts now fall on other slots.
+                remote.pool = pool;
+                replaces.extend(std::mem::take(&mut remote.routes).into_values());
+            }
             if remote.routes.get(&slot).is_some_and(|there| !yields(there)) {
                 return Err(Surplus::Duplicate);
             }
+            replaces.extend(remote.routes.insert(slot, route));
             return Ok(Added {
                 is_first: false,
-                replaces: remote.routes.insert(slot, route),
+                replaces,
             });
         }
         if self
@@ -109,7 +122,7 @@ impl<R: Clone> Members<R> {
         self.remotes.insert(info.server_id.clone(), remote);
         Ok(Added {
             is_first: true,
-            replaces: None,
+            replaces: Vec::new(),
         })
     }
 
@@ -187,7 +200,10 @@ impl<R: Clone> Members<R> {
             return None;
         }
         let dedicated = self.dedicated.iter().cloned().map(Slot::Account);
-        let mut wanted = (0..remote.pool).map(Slot::Pool).chain(dedicated);
+        // The other server may never connect to this one, and announces these accounts on no other connection.
+        let theirs = remote.info.nj_accounts.iter();
+        let theirs = theirs.map(|name| Slot::Account(name.as_str().into()));
+        let mut wanted = (0..remote.pool).map(Slot::Pool).chain(dedicated).chain(theirs);
         wanted.find(|slot| !remote.routes.contains_key(slot))
     }
 }
@@ -216,7 +232,7 @@ mod tests {
         route: u32,
     ) -> Result<bool, Surplus> {
         let added = members.add(&server(id), pool, slot, route, |_| false)?;
-        assert_eq!(added.replaces, None);
+        assert!(added.replaces.is_empty());
         Ok(added.is_first)
     }
 
@@ -273,6 +289,16 @@ mod tests {
     }
 
     #[test]
+    fn a_pool_of_another_size_replaces_all_connections() {
+        let mut members = members();
+        assert_eq!(add(&mut members, "N1", 3, Slot::Pool(0), 1), Ok(true));
+        assert_eq!(add(&mut members, "N1", 3, Slot::Pool(2), 2), Ok(false));
+        let added = members.add(&server("N1"), 1, Slot::Pool(0), 3, |_| false);
+        assert_eq!(added.map(|added| added.replaces), Ok(vec![1, 2]));
+        assert_eq!(members.carrying("X"), vec![3]);
+    }
+
+    #[test]
     fn pools_of_different_sizes_take_the_larger() {
         assert_eq!(
             (agreed(3, 5), agreed(3, 0), agreed(0, 3), agreed(3, -1)),
@@ -287,7 +313,7 @@ mod tests {
         let added = members.add(&server("N1"), 0, Slot::Every, 2, |route| *route == 1);
         let replaced = Added {
             is_first: false,
-            replaces: Some(1),
+            replaces: vec![1],
         };
         assert_eq!(added, Ok(replaced));
         assert!(!members.remove("N1", &Slot::Every, |route| *route == 1));

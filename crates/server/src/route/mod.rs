@@ -62,6 +62,10 @@ struct Live {
     compression: Compression,
     /// Subjects for which other servers' interest is accepted.
     export: Arc<Permissions>,
+    /// Connections to each other server; 0 is one for everything.
+    pool_size: usize,
+    /// Accounts with a connection of their own, beside the system account.
+    accounts: Vec<String>,
 }
 
 impl Live {
@@ -73,8 +77,18 @@ impl Live {
                 subscribe: options.export.clone(),
                 ..Permissions::default()
             }),
+            pool_size: options.pool_size,
+            accounts: options.accounts.clone(),
         }
     }
+}
+
+/// All accounts with a connection of their own.
+fn dedicated(server: &Server, options: &cluster::Cluster) -> Vec<Box<str>> {
+    let mut names: Vec<Box<str>> = vec![server.system_account().into()];
+    names.extend(options.accounts.iter().map(|name| name.as_str().into()));
+    names.dedup();
+    names
 }
 
 fn import(options: &cluster::Cluster) -> Permissions {
@@ -127,9 +141,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
             name => name.to_owned(),
         },
     };
-    let mut dedicated: Vec<Box<str>> = vec![server.system_account().into()];
-    dedicated.extend(options.accounts.iter().map(|name| name.as_str().into()));
-    dedicated.dedup();
+    let members = Members::new(dedicated(server, &options));
     let mut hosts = options.routes.iter().map(|url| &url.host);
     let tls_name = hosts.find(|host| host.parse::<IpAddr>().is_err()).cloned();
     let cluster = Arc::new(Cluster {
@@ -137,7 +149,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
         import: Arc::new(ArcSwap::from_pointee(import(&options))),
         options,
         name: Mutex::new(name),
-        members: Mutex::new(Members::new(dedicated)),
+        members: Mutex::new(members),
         listening: OnceLock::new(),
         has_advertised: AtomicBool::new(false),
         pursued: Mutex::default(),
@@ -193,9 +205,12 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     let import = import(fresh);
     let is_same = **cluster.import.load() == import
         && before.export == now.export
-        && before.compression == now.compression;
+        && before.compression == now.compression
+        && before.pool_size == now.pool_size
+        && before.accounts == now.accounts;
     if !is_same {
         cluster.import.store(Arc::new(import));
+        cluster.members.lock().dedicate(dedicated(server, fresh));
         tracing::info!("Reloaded: cluster");
         for route in cluster.routes() {
             // The other server drops its state and gets the new interest.
@@ -214,6 +229,11 @@ impl Cluster {
     /// Configured servers.
     pub(crate) fn configured_routes(&self) -> Vec<cluster::RouteUrl> {
         self.live.load().routes.clone()
+    }
+
+    /// Configured connections to each other server; 0 is one for everything.
+    pub(crate) fn pool_size(&self) -> usize {
+        self.live.load().pool_size
     }
 
     /// Its name.
@@ -339,7 +359,8 @@ impl Cluster {
         info.cluster_dynamic = name.is_dynamic;
         info.compression = self.compression().name().into();
         (info.lnoc, info.lnocu) = (true, true);
-        info.route_pool_size = i64::try_from(self.options.pool_size).unwrap_or(0);
+        info.route_pool_size = i64::try_from(self.pool_size()).unwrap_or(0);
+        info.nj_accounts.clone_from(&self.live.load().accounts);
         if !self.options.no_advertise {
             info.connect_urls = server.own_connect_urls(local);
             info.ws_connect_urls = server.own_websocket_urls(local);
@@ -403,7 +424,7 @@ impl Cluster {
                 |account: &&Arc<Account>| members.carries(&info.server_id, &route.slot, &account.name);
             (added, accounts.iter().filter(carries).collect())
         };
-        if let Some(other) = added.replaces {
+        for other in &added.replaces {
             other.conn.close(CloseReason::DuplicateRoute);
         }
         if let Some(gateways) = server.gateways.get().filter(|_| added.is_first) {

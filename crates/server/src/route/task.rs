@@ -32,6 +32,8 @@ pub(super) enum Origin {
         at_ns: u64,
         /// Counts the connection until its CONNECT is accepted.
         counted: Option<unauthenticated::Slot>,
+        /// The pool size in that INFO.
+        pool_size: usize,
     },
     /// This server.
     Dialled {
@@ -63,6 +65,8 @@ pub(super) struct Task {
     pub(super) cluster: Arc<Cluster>,
     pub(super) link: ServerLink,
     pub(super) origin: Origin,
+    /// This server's pool size for the whole handshake: both sides must agree, even during a reload.
+    pub(super) pool_size: usize,
     /// Set once the handshake is over.
     pub(super) route: Option<Arc<Route>>,
     lanes: Lanes,
@@ -80,9 +84,9 @@ pub(super) async fn serve(
     let local = stream.local_addr().ok();
     let options = &cluster.options;
     let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
-    let waited_ns = match origin {
-        Origin::Accepted { at_ns, .. } => clock::mono().saturating_sub(at_ns),
-        Origin::Dialled { .. } => 0,
+    let (waited_ns, pool_size) = match origin {
+        Origin::Accepted { at_ns, pool_size, .. } => (clock::mono().saturating_sub(at_ns), pool_size),
+        Origin::Dialled { .. } => (0, cluster.pool_size()),
     };
     let link = opened(
         &server,
@@ -95,6 +99,7 @@ pub(super) async fn serve(
     );
     let mut task = Task {
         link,
+        pool_size,
         route: None,
         lanes: Lanes::default(),
         subs: RemoteSubs::default(),

@@ -14,6 +14,8 @@ const SOON: Duration = Duration::from_secs(40);
 const ANSWER: Duration = Duration::from_secs(5);
 const ACCOUNTS: &str = "accounts { SYS { users: [{user: sys, password: p}] }, \
      A { jetstream: enabled, users: [{user: a, password: p}] } }, system_account: SYS, no_auth_user: a";
+/// Keeps a server in lame duck mode running while it has a client.
+const SLOW_LAME_DUCK: &str = "lame_duck_grace_period: \"100s\", lame_duck_duration: \"120s\"";
 
 async fn ask(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
     let body = if body.is_null() {
@@ -94,7 +96,7 @@ async fn meta(server: &Server) -> Outcome<Value> {
 
 /// Starts servers, and waits until all of them can hold streams.
 async fn whole_cluster(count: usize) -> Outcome<Vec<Server>> {
-    let servers = cluster(count, ACCOUNTS).await?;
+    let servers = cluster(count, &format!("{ACCOUNTS}\n{SLOW_LAME_DUCK}")).await?;
     for server in &servers {
         eventually("all servers", SOON, || async {
             Ok((meta(server).await?["cluster_size"] == count).then_some(()))
@@ -423,6 +425,35 @@ fn raftz_has_the_meta_group_under_the_configured_system_account() -> Outcome {
         }
         let none = servers[0].page("/raftz?acc=A").await?;
         assert_eq!(none.split(' ').nth(1), Some("200"), "{none}");
+        Ok(())
+    })
+}
+
+#[test]
+fn no_stream_is_placed_on_a_server_in_lame_duck_mode() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = whole_cluster(3).await?;
+        stream(&servers[0], 3).await?;
+        let (client, _held) = (servers[0].client().await?, servers[2].client().await?);
+        servers[2].signal(Signal::USR2)?;
+        eventually("n3 offline for the others", SOON, || async {
+            let is_offline = |replica: &Value| replica["name"] == "n3" && replica["offline"] == true;
+            for server in &servers[..2] {
+                let group = meta(server).await?;
+                if !group["replicas"].as_array().into_iter().flatten().any(is_offline) {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(()))
+        })
+        .await?;
+        // Streams go to the least loaded server, so n3 would get one of these.
+        for name in ["A", "B", "C"] {
+            let call = format!("STREAM.CREATE.{name}");
+            let made = ask_until(&client, &call, &json!({"name": name}), is_done).await?;
+            assert_ne!(made["cluster"]["leader"], "n3", "{made}");
+        }
+        assert!(servers[2].is_running()?);
         Ok(())
     })
 }

@@ -3,6 +3,7 @@
 mod cluster_accounts;
 mod consumer_leaders;
 mod copies;
+mod failover;
 mod outages;
 mod repairs;
 mod replicas;

@@ -3,6 +3,7 @@
 package testservice
 
 import (
+	"encoding/json"
 	"fmt"
 	"net"
 	"os"
@@ -20,11 +21,14 @@ import (
 const ready = 30 * time.Second
 
 // Client starts servers.
-type Client struct{}
+type Client struct {
+	// url is where tests send requests to stop and start servers.
+	url string
+}
 
-// New gives one; the address is of a service that is not needed.
-func New(testing.TB, string) *Client {
-	return &Client{}
+// New gives one for the service at url.
+func New(_ testing.TB, url string) *Client {
+	return &Client{url}
 }
 
 // Close has nothing to close.
@@ -139,7 +143,38 @@ func (c *Client) CreateCluster(t testing.TB, size int, jetStream bool, options .
 	for _, server := range servers {
 		server.start(t)
 	}
+	c.serve(t, servers)
 	return newInstance(t, servers...)
+}
+
+// serve answers requests to stop and start one of servers, until the test ends.
+func (c *Client) serve(t testing.TB, servers []*Server) {
+	t.Helper()
+	nc, err := nats.Connect(c.url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	_, err = nc.Subscribe("tester.*.server", func(request *nats.Msg) {
+		var wanted struct{ Name string }
+		_ = json.Unmarshal(request.Data, &wanted)
+		for _, server := range servers {
+			if server.Name != wanted.Name {
+				continue
+			}
+			server.stop()
+			if request.Subject == "tester.start.server" {
+				server.start(t)
+			}
+			_ = request.Respond(nil)
+		}
+	})
+	if err == nil {
+		err = nc.Flush()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // change writes the configuration anew.

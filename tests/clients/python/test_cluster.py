@@ -184,8 +184,12 @@ async def case_with_nats_server():
     if not peer:
         print("no NATS_PEER: only with ourselves", flush=True)
         return
-    for programs in ([binary(), peer], [peer, binary(), binary()]):
+    # In the last, nats-server learns of the third server by gossip alone.
+    for programs in ([binary(), peer], [peer, binary(), binary()], [binary(), peer, binary()]):
         async with cluster(programs) as servers:
+            routes = 4 * (len(servers) - 1)
+            for server in servers:
+                await eventually("system account routes", lambda: page(server, "/routez")["num_routes"] == routes)
             await exchange(servers)
 
 

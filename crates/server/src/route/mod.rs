@@ -37,7 +37,7 @@ use crate::server_link::say;
 use crate::tls::Endpoint;
 use interest::Interest;
 use link::Route;
-use members::{Added, Members, Surplus};
+use members::{Added, Members, Slot, Surplus};
 
 /// Version of the protocol between servers.
 const PROTOCOL: i32 = 3;
@@ -418,7 +418,11 @@ impl Cluster {
             let mut members = self.members.lock();
             let added = members.add(info, pool, route.slot.clone(), Arc::clone(route), yields)?;
             if added.is_first {
-                gossip(&members, info, route);
+                gossip(&members, info, route, "");
+            }
+            if let Slot::Account(name) = &route.slot {
+                // nats-server opens a dedicated connection to an announced server only when that is announced too.
+                gossip(&members, info, route, name);
             }
             let carries =
                 |account: &&Arc<Account>| members.carries(&info.server_id, &route.slot, &account.name);
@@ -486,12 +490,13 @@ impl Cluster {
     }
 }
 
-/// Announces the server of `info`, which `route` connected, to all others, so that they connect to it too.
-fn gossip(members: &Members<Arc<Route>>, info: &RouteInfo, route: &Route) {
+/// Announces the server of `info`, which `route` connected, to all others, so that they connect to it too: for
+/// `account` alone, unless that is empty.
+fn gossip(members: &Members<Arc<Route>>, info: &RouteInfo, route: &Route, account: &str) {
     let mut told = info.clone();
     told.nonce.clear();
     told.route_pool_idx = 0;
-    told.route_account.clear();
+    account.clone_into(&mut told.route_account);
     told.gossip_mode = natterjack_proto::route::Gossip::Disabled.code().into();
     let host = match info.host.as_str() {
         "" | "0.0.0.0" | "::" => route.conn.address.ip().to_string(),

@@ -428,6 +428,13 @@ impl Cluster {
                 |account: &&Arc<Account>| members.carries(&info.server_id, &route.slot, &account.name);
             (added, accounts.iter().filter(carries).collect())
         };
+        if added.is_first && info.jetstream && info.nj_raft.is_empty() && server.peers.get().is_some() {
+            tracing::warn!(
+                "Server {:?} is a nats-server with JetStream: it shares subjects with this server, but no streams. \
+                 Enable JetStream on one kind of server only",
+                info.server_name
+            );
+        }
         for other in &added.replaces {
             other.conn.close(CloseReason::DuplicateRoute);
         }

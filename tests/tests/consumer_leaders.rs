@@ -471,3 +471,28 @@ fn nak_delays_survive_a_kill_of_a_single_server() -> Outcome {
         assert_delays_hold(&server).await
     })
 }
+
+#[test]
+fn pulls_and_direct_gets_without_a_target_have_no_responders() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        stream(&servers[0], RetentionPolicy::Limits).await?;
+        for server in &servers {
+            let client = server.client().await?;
+            for call in [
+                "CONSUMER.MSG.NEXT.S.none",
+                "CONSUMER.MSG.NEXT.NONE.c",
+                "DIRECT.GET.NONE",
+            ] {
+                let answer = client.request(format!("$JS.API.{call}"), "".into()).await;
+                let refusal = answer.err().map(|error| error.kind());
+                assert_eq!(
+                    refusal,
+                    Some(async_nats::RequestErrorKind::NoResponders),
+                    "{call}"
+                );
+            }
+        }
+        Ok(())
+    })
+}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_jetstream::has_api_level;
+use natterjack_jsapi::subjects::API_PREFIX;
 
 use super::inbox::{BufferedMessage, Inbox, Item, weight};
 use super::stream::Stream;
@@ -71,6 +72,15 @@ impl Service for ForConsumer {
         let consumers = self.stream.consumers.read();
         let found = name.and_then(|n| consumers.get(n).copied());
         drop(consumers);
+        // The client's server saw interest in all consumers of the stream, and so sent no 503 itself.
+        if found.is_none()
+            && message.is_from_route()
+            && message.subject.starts_with(API_PREFIX.as_bytes())
+            && let (Some(reply), Some(name)) = (message.reply, name)
+        {
+            let (reply, name) = (reply.to_vec(), String::from_utf8_lossy(name).into_owned());
+            self.stream.call(move |owner| owner.refuse_pull(&reply, &name));
+        }
         if !found.is_some_and(|named| named.is_here && (named.acks || !self.acks)) {
             return false;
         }

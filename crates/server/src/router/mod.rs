@@ -16,6 +16,7 @@ use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
 use crate::conn::write::{LINE_END, Parts, Queued};
 use crate::conn::{CloseReason, Conn};
+use crate::gateway::interest::asks_cluster;
 use crate::gateway::link::Gateway;
 use crate::leaf::link::Leaf;
 use crate::mqtt::Subscriber;
@@ -283,7 +284,7 @@ impl Lane {
             {
                 let peer = || Peer::Route(Arc::clone(&remote.route));
                 encoded.pass_on(&remote.route.conn, peer, sub.queue.as_deref());
-                true
+                remote.origin.is_some() || !self.is_ignored_by_api(sub, to)
             }
             Target::Leaf(remote) if remote.leaf.takes(to, message) => {
                 let peer = || Peer::Leaf(Arc::clone(&remote.leaf));
@@ -301,6 +302,16 @@ impl Lane {
             Target::Across(across) => self.hand_across(sub, across, message, to, encoded),
             Target::Mqtt(to) => self.hand_to_mqtt(sub, to, message),
         }
+    }
+
+    /// Whether `sub`, which another server announced, is its JetStream API, and `to` a pull or direct get. The API
+    /// leaves these to streams, so it must not prevent a 503. The message is still forwarded: a client there may watch
+    /// the same subject.
+    fn is_ignored_by_api(&self, sub: &Sub, to: &[u8]) -> bool {
+        *sub.subject == *b"$JS.API.>"
+            && sub.queue.is_none()
+            && !asks_cluster(to)
+            && self.server.jetstream().is_some()
     }
 
     /// Delivers `message` to an MQTT client.

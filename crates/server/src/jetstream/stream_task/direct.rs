@@ -14,6 +14,13 @@ impl StreamTask {
         status(self, reply, "412 Required Api Level");
     }
 
+    /// Answers a pull request with "no responders" if this server leads the stream, and it has no such `consumer`.
+    pub(in crate::jetstream) fn refuse_pull(&mut self, reply: &[u8], consumer: &str) {
+        if !self.follows && self.group.consumers().lookup(consumer).is_none() {
+            status(self, reply, "503");
+        }
+    }
+
     /// Answers a direct get; `subject` is the part of the request's subject after the stream's name, which may be
     /// empty.
     pub(in crate::jetstream) fn get_direct(&mut self, reply: &[u8], subject: &[u8], body: &[u8]) {

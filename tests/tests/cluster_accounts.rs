@@ -197,3 +197,34 @@ fn a_reload_changes_the_pool_and_the_dedicated_accounts() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_reload_changes_the_login_and_advertising_of_routes() -> Outcome {
+    run_within(LIMIT, async {
+        let ports = free_ports(2)?;
+        let config = |port: u16, more: &str| {
+            format!("http_port: -1\ncluster {{ name: C, listen: \"127.0.0.1:{port}\"\n{more} }}")
+        };
+        let login = |password: &str| format!("authorization {{ user: u, password: {password} }}\n");
+        let route = |password: &str| format!("routes: [\"nats://u:{password}@127.0.0.1:{}\"]", ports[0]);
+        let launch = |text: String| {
+            Server::launch(Options {
+                config: Some(text),
+                bare: true,
+                ..Options::default()
+            })
+        };
+        let mut first = launch(config(ports[0], &login("old"))).await?;
+        let mut second = launch(config(ports[1], &route("old"))).await?;
+        has_routes(&first, 4).await?;
+        assert!(!first.client().await?.server_info().connect_urls.is_empty());
+
+        let changed = format!("{}no_advertise: true, connect_retries: 3", login("new"));
+        first.reload(&config(ports[0], &changed)).await?;
+        has_routes(&first, 0).await?;
+        second.reload(&config(ports[1], &route("new"))).await?;
+        has_routes(&first, 4).await?;
+        assert!(first.client().await?.server_info().connect_urls.is_empty());
+        Ok(())
+    })
+}

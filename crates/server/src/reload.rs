@@ -195,6 +195,17 @@ fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
             fresh.compression.clone_from(&before.compression);
             fresh.pool_size = before.pool_size;
             fresh.accounts.clone_from(&before.accounts);
+            fresh.advertise.clone_from(&before.advertise);
+            fresh.no_advertise = before.no_advertise;
+            fresh.connect_retries = before.connect_retries;
+            fresh.connect_backoff = before.connect_backoff;
+            fresh.auth_timeout_ns = before.auth_timeout_ns;
+            (fresh.ping_interval_ns, fresh.ping_max) = (before.ping_interval_ns, before.ping_max);
+            // Connections between replicas keep the login of the start, so a former password would stay valid.
+            if server.peers.get().is_none() {
+                fresh.user.clone_from(&before.user);
+                fresh.password.clone_from(&before.password);
+            }
             (fresh.import, fresh.export) = (before.import.clone(), before.export.clone());
             *fresh == cluster.options
         }

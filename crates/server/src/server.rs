@@ -363,7 +363,7 @@ impl Server {
         if self
             .cluster
             .get()
-            .is_none_or(|cluster| cluster.options.no_advertise)
+            .is_none_or(|cluster| cluster.current().no_advertise)
         {
             return;
         }

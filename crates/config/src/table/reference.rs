@@ -82,8 +82,7 @@ fn put_cluster(page: &mut String) -> std::fmt::Result {
     writeln!(
         page,
         "\n## cluster\n\n`cluster {{ … }}`\\\nConnects servers, so that clients of each reach those of all. \
-         With JetStream they keep streams together. A change takes a restart, except for `tls`, `routes`, `permissions`, \
-         `compression`, `pool_size` and `accounts`. \
+         With JetStream they keep streams together. A reload changes [most keys](cluster.md), but not the name or the ports. \
          `raft` is the port, or host and port, on which servers with JetStream speak with each other: `port` unless \
          said otherwise.\n\n{}",
         keys.join(", ")

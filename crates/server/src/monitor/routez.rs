@@ -119,7 +119,7 @@ pub(super) fn settings(server: &Server) -> Value {
         "name": cluster.name(),
         "addr": address.map_or_else(String::new, |address| address.ip().to_string()),
         "cluster_port": address.map_or(0, std::net::SocketAddr::port),
-        "auth_timeout": seconds(cluster.options.auth_timeout_ns),
+        "auth_timeout": seconds(cluster.current().auth_timeout_ns),
     });
     let urls: Vec<_> = cluster
         .configured_routes()

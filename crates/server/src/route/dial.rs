@@ -73,7 +73,7 @@ async fn admit(
         cluster.info(&server, stream.local_addr().ok()).encode(&mut info);
     }
     let at_ns = clock::mono();
-    let limit = Duration::from_nanos(cluster.options.auth_timeout_ns);
+    let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
     if let Some(stream) = shared_port::sort(&server, stream, address, &info, limit).await {
         let counted = Some(counted);
         task::serve(
@@ -136,7 +136,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
             continue;
         };
         let mut pause = PAUSE;
-        let mut retries = cluster.options.connect_retries;
+        let mut retries = cluster.current().connect_retries;
         let reached = connect(&server, &cluster, &url, slot, why == Why::Configured).await;
         match reached {
             Ok(Reached::Oneself) => return,
@@ -168,7 +168,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
         if why != Why::Configured && failed > retries {
             return;
         }
-        if cluster.options.connect_backoff {
+        if cluster.current().connect_backoff {
             pause = PAUSE.saturating_mul(1 << (failed - 1).min(5)).min(PAUSE_MAX);
         }
         pause += Duration::from_millis(rand::random::<u64>() % JITTER_MS);

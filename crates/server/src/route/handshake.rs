@@ -28,7 +28,7 @@ impl Task {
     pub(super) fn greet(&self, local: Option<SocketAddr>) {
         let mut line = Vec::new();
         if let Origin::Dialled { url, .. } = &self.origin {
-            let options = &self.cluster.options;
+            let options = self.cluster.current();
             let mut connect = RouteConnect::new(self.server.id.clone(), self.cluster.name());
             connect.cluster_dynamic = options.name.is_empty();
             connect.tls_required = options.tls.is_some();
@@ -91,7 +91,7 @@ impl Task {
             let text = format!("Rejecting connection from gateway {gateway} on the Route port");
             return refused(text, CloseReason::IncorrectPort);
         }
-        let options = &self.cluster.options;
+        let options = self.cluster.current();
         let proves = |wanted: &Option<String>, given: &str| {
             wanted
                 .as_ref()

@@ -56,6 +56,8 @@ struct Name {
 /// Reloadable options of the cluster.
 #[derive(Debug)]
 struct Live {
+    /// As last configured.
+    options: Arc<cluster::Cluster>,
     /// Servers to connect to.
     routes: Vec<cluster::RouteUrl>,
     /// Configured compression of routes.
@@ -71,6 +73,7 @@ struct Live {
 impl Live {
     fn new(options: &cluster::Cluster) -> Self {
         Self {
+            options: Arc::new(options.clone()),
             routes: options.routes.clone(),
             compression: Compression::parse(&options.compression).unwrap_or(Compression::Off),
             export: Arc::new(Permissions {
@@ -101,7 +104,7 @@ fn import(options: &cluster::Cluster) -> Permissions {
 /// The cluster as this server knows it.
 #[derive(Debug)]
 pub(crate) struct Cluster {
-    /// As configured.
+    /// As configured at the start; [`Cluster::current`] follows reloads.
     pub(crate) options: cluster::Cluster,
     name: Mutex<Name>,
     members: Mutex<Members<Arc<Route>>>,
@@ -217,6 +220,13 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
             route.conn.close(CloseReason::ClientClosed);
         }
     }
+    if before.options.user != fresh.user || before.options.password != fresh.password {
+        tracing::info!("Reloaded: cluster authorization");
+        // Servers that were admitted by the former login must prove the new one.
+        for route in cluster.routes().iter().filter(|route| !route.is_solicited) {
+            route.conn.close(CloseReason::AuthenticationFailure);
+        }
+    }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
         tokio::spawn(dial::keep(server, cluster, url.clone(), dial::Why::Configured));
@@ -226,6 +236,11 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
 }
 
 impl Cluster {
+    /// The options as of the last reload.
+    pub(crate) fn current(&self) -> Arc<cluster::Cluster> {
+        Arc::clone(&self.live.load().options)
+    }
+
     /// Configured servers.
     pub(crate) fn configured_routes(&self) -> Vec<cluster::RouteUrl> {
         self.live.load().routes.clone()
@@ -298,7 +313,7 @@ impl Cluster {
 
     /// Whether clients get this server's own URLs as well, beside `others`.
     pub(crate) fn names_itself(&self, others: &[String]) -> bool {
-        !others.is_empty() || self.has_advertised.load(Ordering::Relaxed)
+        !others.is_empty() || (self.has_advertised.load(Ordering::Relaxed) && !self.current().no_advertise)
     }
 
     /// Client URLs of the other servers.
@@ -317,7 +332,7 @@ impl Cluster {
     }
 
     fn urls(&self, of: impl Fn(&RouteInfo) -> &Vec<String>) -> Vec<String> {
-        if self.options.no_advertise {
+        if self.current().no_advertise {
             return Vec::new();
         }
         self.announced(of)
@@ -333,7 +348,7 @@ impl Cluster {
     /// This server's INFO for another one, which reaches it at `local`.
     fn info(&self, server: &Server, local: Option<SocketAddr>) -> RouteInfo {
         let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
-        let name = self.name.lock().clone();
+        let (name, options) = (self.name.lock().clone(), self.current());
         info.version = NATS_SERVER_VERSION.into();
         info.proto = PROTOCOL;
         let listening = self.listening.get();
@@ -344,14 +359,14 @@ impl Cluster {
         };
         info.host = listening.map_or_else(String::new, |address| host(address.ip()));
         info.port = listening.map_or(0, SocketAddr::port);
-        if let Some(advertised) = cluster::RouteUrl::parse(&self.options.advertise) {
+        if let Some(advertised) = cluster::RouteUrl::parse(&options.advertise) {
             (info.host, info.port) = (advertised.host, advertised.port);
         }
         info.nj_first = true;
         if let Some(peers) = server.peers.get() {
             info.nj_raft = peers.advertised(&info.host, info.port);
         }
-        info.auth_required = self.options.user.is_some();
+        info.auth_required = options.user.is_some();
         info.tls_required = self.options.tls.is_some();
         info.max_payload =
             i64::try_from(server.live.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
@@ -361,7 +376,7 @@ impl Cluster {
         (info.lnoc, info.lnocu) = (true, true);
         info.route_pool_size = i64::try_from(self.pool_size()).unwrap_or(0);
         info.nj_accounts.clone_from(&self.live.load().accounts);
-        if !self.options.no_advertise {
+        if !options.no_advertise {
             info.connect_urls = server.own_connect_urls(local);
             info.ws_connect_urls = server.own_websocket_urls(local);
         }

@@ -39,7 +39,7 @@ impl Task {
         match done {
             Ok(session) => {
                 conn.io.encrypt(session, false);
-                self.link.deadline = Some(clock::mono() + self.cluster.options.auth_timeout_ns);
+                self.link.deadline = Some(clock::mono() + self.cluster.current().auth_timeout_ns);
                 true
             }
             Err(failure) => {
@@ -58,8 +58,8 @@ impl Task {
     pub(super) fn is_known_by_certificate(&self) -> Option<bool> {
         let endpoint = self.cluster.tls.load_full()?;
         let routes = self.cluster.configured_routes();
-        let user = self.cluster.options.user.as_deref();
-        admits(&endpoint, &self.link.conn, &routes, user)
+        let options = self.cluster.current();
+        admits(&endpoint, &self.link.conn, &routes, options.user.as_deref())
     }
 }
 

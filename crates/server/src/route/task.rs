@@ -82,7 +82,7 @@ pub(super) async fn serve(
     origin: Origin,
 ) {
     let local = stream.local_addr().ok();
-    let options = &cluster.options;
+    let options = cluster.current();
     let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
     let (waited_ns, pool_size) = match origin {
         Origin::Accepted { at_ns, pool_size, .. } => (clock::mono().saturating_sub(at_ns), pool_size),

@@ -330,6 +330,11 @@ fn each_server_shows_the_consumers_of_its_replica() -> Outcome {
             let shown = &detail["consumer_detail"][0];
             assert_eq!((&shown["name"], &shown["num_pending"]), (&json!("c"), &json!(6)));
             assert_eq!(shown["cluster"]["leader"], json!(first), "at {name}");
+            assert_eq!(
+                shown["cluster"]["leader_since"].is_string(),
+                name == first,
+                "at {name}"
+            );
             let others = shown["cluster"]["replicas"].as_array().ok_or("no replicas")?;
             assert!(others.len() == 2 && others.iter().all(|other| other["name"] != name));
             assert_eq!(detail["consumer_raft_groups"][0]["name"], "c");

@@ -189,6 +189,21 @@ impl Stream {
         seen.await.unwrap_or_default()
     }
 
+    /// The same, each with the time since which this server serves it, if it does.
+    pub(crate) async fn seen_consumers_since(&self) -> Vec<(SeenConsumer, Option<GoTime>)> {
+        let seen = self.ask(|owner| {
+            let seen = owner.group.seen_consumers(clock::now());
+            let consumers = owner.group.consumers();
+            let with_since = |one: SeenConsumer| {
+                let id = consumers.lookup(&one.info.name);
+                let here = id.filter(|id| consumers.served_by(*id).is_none());
+                (one, here.map(|id| consumers.served_since(id)))
+            };
+            seen.into_iter().map(with_since).collect()
+        });
+        seen.await.unwrap_or_default()
+    }
+
     /// Infos on all consumers that this server serves.
     pub(crate) async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
         let infos = self.ask(|owner| {

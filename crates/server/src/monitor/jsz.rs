@@ -38,11 +38,12 @@ struct Listed<'a> {
 /// Adds the consumers of `stream`, which is `listed` in a cluster.
 async fn consumers(stream: &Stream, listed: Option<Listed<'_>>, show: Show, detail: &mut Value) {
     let (mut shown, mut raft_groups) = (Vec::new(), Vec::new());
-    for seen in stream.seen_consumers().await {
+    for (seen, since) in stream.seen_consumers_since().await {
         let mut one = embed(&seen.info);
         if let Some(Listed { list, group }) = listed {
-            let of = list.of_seen(group, &seen);
+            let mut of = list.of_seen(group, &seen);
             if !of.raft_group.is_empty() {
+                of.leader_since = since;
                 raft_groups.push(json!({"name": seen.info.name, "raft_group": of.raft_group}));
             }
             one = embed(&InGroup::new(seen.info, &of));

@@ -422,6 +422,8 @@ fn raftz_has_the_meta_group_under_the_configured_system_account() -> Outcome {
         for path in ["/raftz", "/raftz?acc=SYS"] {
             let groups = page(&servers[0], path).await?;
             assert_eq!(groups["SYS"]["_meta_"]["traffic_account"], "SYS", "{groups}");
+            let meta = &groups["SYS"]["_meta_"];
+            assert_eq!(meta["voted_for"], meta["leader"], "{groups}");
         }
         let none = servers[0].page("/raftz?acc=A").await?;
         assert_eq!(none.split(' ').nth(1), Some("200"), "{none}");

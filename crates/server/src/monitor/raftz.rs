@@ -45,6 +45,8 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
     }
     if let Some(leader) = status.leader {
         page["leader"] = server_key(leader).into();
+        // A member stores the vote of the leader that it follows as its own.
+        page["voted_for"] = server_key(leader).into();
     }
     if let Some(since) = since {
         page["leader_since"] = since.to_string().into();

@@ -21,7 +21,7 @@ pub(super) fn set_pause(config: &mut ConsumerConfig, until: Option<GoTime>) {
 
 /// Fits a consumer's own number of replicas to its stream: at most the stream's, and exactly that where acks remove
 /// messages.
-pub(super) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
+pub(crate) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
     let all = stream.num_replicas.max(1);
     let must_match = config.num_replicas > 0 && stream.retention != Retention::Limits;
     if must_match || config.num_replicas > all {

@@ -26,6 +26,7 @@ mod tick;
 
 pub use ack::AckOutcome;
 pub(crate) use ack::Acked;
+pub(crate) use admin::fit_replicas;
 pub(crate) use applied::Applied;
 pub(crate) use checkpoint::{put, put_bytes, take, take_bytes};
 pub use config::{Limits, Surroundings, check_group_name};

@@ -14,6 +14,7 @@ use super::StreamGroup;
 use crate::archive::{CONSUMERS, Entry, Packer, STATE};
 use crate::clock::Now;
 use crate::command::Command;
+use crate::consumer::fit_replicas;
 use crate::filestore::{ConsumerMeta, ConsumerState, SourcesState};
 
 /// Messages packed at a time.
@@ -121,10 +122,12 @@ impl StreamGroup {
             self.give_up(Seq(last), now.wall_ns);
         }
         for (name, text) in consumers {
-            let created = self
+            let mut created = self
                 .consumers
                 .from_stored(name, text, last, now)
                 .ok_or_else(|| errors::stream_restore(format_args!("consumer {name:?} is not valid")))?;
+            // A restore may give the stream fewer replicas than it had.
+            fit_replicas(&mut created.config, self.stream.config());
             self.propose_in_order(&Command::ConsumerCreate(Box::new(created)), None);
         }
         Ok(())

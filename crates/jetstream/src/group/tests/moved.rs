@@ -53,3 +53,18 @@ fn files_keep_nak_delays() {
     after.group.take_files(3, now.wall_ns, consumers);
     assert_delays_hold(after);
 }
+
+#[test]
+fn restored_consumers_have_no_more_replicas_than_their_stream() {
+    let mut world = filled();
+    let text = br#"{"config":{"durable_name":"c","name":"c","num_replicas":3},"state":{
+        "delivered":{"consumer_seq":0,"stream_seq":0},"ack_floor":{"consumer_seq":0,"stream_seq":0}}}"#;
+    let now = world.now;
+    world
+        .group
+        .unpack_end(3, &[("c".to_owned(), text.to_vec())], now)
+        .unwrap();
+    world.settle();
+    let id = world.group.consumers().lookup("c").unwrap();
+    assert_eq!(world.group.consumer_info(id, now).unwrap().config.num_replicas, 1);
+}

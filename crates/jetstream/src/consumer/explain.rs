@@ -52,7 +52,11 @@ impl Consumer {
     /// scan a stretch without matches only once.
     pub(crate) fn next_ts_ns(&mut self, store: &dyn MsgStore) -> Option<i64> {
         if self.num_pending == 0 {
-            return None;
+            let mut due = self
+                .redeliver
+                .iter()
+                .filter(|sseq| self.state.pending.contains(**sseq));
+            return due.find_map(|sseq| store.load(Seq(*sseq)).ok().map(|message| message.ts_ns()));
         }
         let listed = self.last_list.seqs.front();
         let listed = listed.and_then(|seq| store.load(Seq(*seq)).ok());

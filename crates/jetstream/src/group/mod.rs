@@ -310,7 +310,8 @@ impl StreamGroup {
         self.stream.store.as_mut()
     }
 
-    /// Time stamp of the next message that a consumer has not delivered yet; `None` when there is none.
+    /// Time stamp of the next message that a consumer has not delivered yet, or else of the first that is due for
+    /// redelivery; `None` when there is neither.
     pub fn next_ts_ns(&mut self, consumer: u32) -> Option<i64> {
         let consumer = self.consumers.get_mut(consumer)?;
         consumer.next_ts_ns(self.stream.store.as_ref())

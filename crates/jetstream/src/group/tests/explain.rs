@@ -66,3 +66,15 @@ fn messages_at_max_deliver_are_named() {
     answer(&mut world, id, "-NAK");
     assert_eq!(reasons(&mut world, id), ["max_deliver", "nothing_pending"]);
 }
+
+#[test]
+fn a_due_redelivery_counts_as_the_next_message() {
+    let mut world = with_message();
+    let stored_ns = world.now.wall_ns;
+    let id = world.consumer("c", |_| {});
+    assert_eq!(world.pull(id, "1"), ["one"]);
+    assert_eq!(world.group.next_ts_ns(id), None);
+    world.pass(31 * SECOND);
+    assert_eq!(world.group.next_ts_ns(id), Some(stored_ns));
+    assert_eq!(reasons(&mut world, id), ["no_request"]);
+}

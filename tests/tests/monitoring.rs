@@ -316,3 +316,16 @@ fn metrics_have_consumers_and_the_process() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn console_with_a_trailing_slash_is_redirected() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let answer = server().await?.page("/ui/").await?;
+        assert_eq!(answer.split(' ').nth(1), Some("302"), "{answer}");
+        assert!(answer.contains("location: ../ui\r\n"), "{answer}");
+        Ok(())
+    })
+}

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use hyper::header::{ACCESS_CONTROL_ALLOW_ORIGIN, CONTENT_TYPE, HeaderValue, LOCATION, USER_AGENT};
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
@@ -65,6 +65,8 @@ enum Page {
     Console(console::File),
     /// JSON for the console alone, with a status.
     Private(StatusCode, Value),
+    /// A redirect to this relative URL.
+    Moved(&'static str),
 }
 
 /// Opens the monitoring port, if one is configured.
@@ -198,6 +200,8 @@ async fn answer(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
             (StatusCode::OK, page) => Page::Json(page),
             (status, page) => Page::Compact(status, page),
         }),
+        // The console's links are relative, so it works under one path only.
+        "/ui/" if server.live.load().presentation.console => Ok(Page::Moved("../ui")),
         "/stacksz" => Ok(Page::Text(StatusCode::OK, "no stacks: see /varz\n".into())),
         "/debug/vars" => Ok(Page::Json(json!({"cmdline": cmdline()}))),
         _ => match (facts(server, path, &query), console::file(server, path)) {
@@ -266,6 +270,7 @@ pub(crate) fn escape(text: &str) -> String {
 
 fn respond(page: Page) -> Response<Full<Bytes>> {
     let is_console = matches!(page, Page::Console(_) | Page::Private(..));
+    let mut location = None;
     let (status, kind, text) = match page {
         Page::Json(value) => {
             let text = serde_json::to_string_pretty(&value).unwrap_or_default();
@@ -277,11 +282,18 @@ fn respond(page: Page) -> Response<Full<Bytes>> {
         Page::Metrics(text) => (StatusCode::OK, metrics::KIND, text),
         Page::Console(file) => (StatusCode::OK, file.kind, file.text.to_owned()),
         Page::Private(status, value) => (status, "application/json", value.to_string()),
+        Page::Moved(to) => {
+            location = Some(HeaderValue::from_static(to));
+            (StatusCode::FOUND, "text/plain; charset=utf-8", String::new())
+        }
     };
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    if let Some(location) = location {
+        headers.insert(LOCATION, location);
+    }
     if is_console {
         console::guard(headers);
     } else if kind == "application/json" {

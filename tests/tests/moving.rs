@@ -538,3 +538,23 @@ fn killed_members_keep_the_messages_of_their_logs() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn an_unused_stream_is_exported_without_a_last_time() -> Outcome {
+    let Some(peer) = peer() else { return Ok(()) };
+    run_within(LIMIT, async {
+        let dir = tempfile::tempdir()?;
+        let place = |name: &str| dir.path().join(name);
+        let mut ours = launch(None, &place("ours")).await?;
+        let config = json!({"name": "S", "first_seq": 10});
+        let before = ask(&ours.client().await?, "STREAM.CREATE.S", config).await?;
+        ours.terminate().await?;
+        carry("export", &place("ours"), &place("back")).await?;
+        let back = launch(Some(peer), &place("back")).await?;
+        let after = ask(&back.client().await?, "STREAM.INFO.S", json!({})).await?;
+        for field in ["first_seq", "last_seq", "last_ts"] {
+            assert_eq!(after["state"][field], before["state"][field], "{field}");
+        }
+        Ok(())
+    })
+}

@@ -317,7 +317,9 @@ fn write_messages(folder: &Path, kept: &StoredStream) -> io::Result<Written> {
         });
     done?;
     if kept.state.last_seq > last {
-        blocks.block.add_erased(kept.state.last_seq, kept.state.last_ts.0);
+        // A stream that starts at a later sequence has no last time yet, which nats-server stores as 0.
+        let ts_ns = kept.state.last_ts.0.max(0);
+        blocks.block.add_erased(kept.state.last_seq, ts_ns);
     }
     blocks.end_block()?;
     Ok(written)

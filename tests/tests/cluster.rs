@@ -8,4 +8,5 @@ mod outages;
 mod repairs;
 mod replicas;
 mod rescue;
+mod restarts;
 mod streams_together;

@@ -91,6 +91,8 @@ pub(crate) struct MetaGroup {
     pub(super) copies: Copies,
     /// Replicas that were placed here by entries up to this one may be lost if the store does not know them.
     lost_upto: AtomicU64,
+    /// Last entry that this server had when it started.
+    pub(super) known_at_start: u64,
     started: Instant,
 }
 
@@ -120,6 +122,7 @@ impl MetaGroup {
         // unbounded: a member pauses while many of its events are not applied.
         let (sender, events) = mpsc::unbounded_channel();
         let applied = mark.at.map_or(0, |at| at.index.0);
+        let known_at_start = log.extent().last.map_or(0, |at| at.index.0).max(applied);
         let member = start_member(&peers, &log, mark, 0, sender.clone()).await?;
         let group = Arc::new(Self {
             host: Arc::clone(&jetstream.host),
@@ -140,6 +143,7 @@ impl MetaGroup {
             memory: Memory::default(),
             copies: Copies::default(),
             lost_upto: AtomicU64::new(doubts_at),
+            known_at_start,
             started: Instant::now(),
         });
         group.read(|registry| {

@@ -107,7 +107,25 @@ impl Job {
         matches!(self, Self::Place(..))
     }
 
+    /// The assignment that the list's leader has to confirm first, because the job would do harm with an old one.
+    fn unconfirmed(&self, group: &MetaGroup, jetstream: &JetStream) -> Option<&Assigned> {
+        match self {
+            Self::Configure(assigned, _) | Self::Place(assigned, _) => Some(assigned.as_ref()),
+            // This server may have removed the replica before it restarted, because of an entry that it has not applied again.
+            Self::Host(assigned) if assigned.placed <= group.known_at_start => {
+                let stored = jetstream.meta.read(|local| local.replica(assigned.group));
+                stored.is_none().then_some(assigned.as_ref())
+            }
+            _ => None,
+        }
+    }
+
     async fn run(self, group: &MetaGroup, jetstream: &JetStream) -> Result<(), String> {
+        if let Some(assigned) = self.unconfirmed(group, jetstream)
+            && !group.confirm(assigned).await
+        {
+            return Ok(());
+        }
         match self {
             Self::Host(assigned) => host(&assigned, group, jetstream).await,
             Self::End(number, replica) => {

@@ -33,6 +33,8 @@ const LOOK: Duration = Duration::from_millis(2);
 const AGAIN: Duration = Duration::from_millis(50);
 /// Interval of checks whether a server that was asked is still there.
 const STILL_THERE: Duration = Duration::from_millis(100);
+/// Longest wait for an entry of the list that is on its way.
+const NEWS: Duration = Duration::from_millis(250);
 
 /// A question to one server.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -72,6 +74,15 @@ pub(crate) enum Question {
     },
     /// How far has the list come? The last entry that is applied, `Option<u64>`, from its leader only.
     Current,
+    /// Is a stream still listed with this configuration and these servers? `Option<bool>`, from the list's leader only.
+    Listed {
+        /// Its group.
+        group: u64,
+        /// The entry that gave it its configuration.
+        version: u64,
+        /// The entry that chose its servers.
+        placed: u64,
+    },
     /// Has a stream's group gone on without the server that asks? A `bool`, true from its leader only.
     Left {
         /// The group.
@@ -292,13 +303,14 @@ impl MetaGroup {
                 }
                 to_vec(&out)
             }
-            Question::Gone { group, index } => {
-                self.has_applied(index).await;
-                let gone = until(|| self.held.get(group).is_none().then_some(())).await;
-                to_vec(&gone.is_some())
-            }
+            Question::Gone { group, index } => to_vec(&self.has_removed(group, index).await),
             Question::Stores { group } => to_vec(&jetstream.stored_replicas().contains(&group)),
             Question::Current => to_vec(&self.leads().then(|| *self.changes().borrow())),
+            Question::Listed {
+                group,
+                version,
+                placed,
+            } => to_vec(&self.lists(group, version, placed).await),
             Question::Left { group } => {
                 let led = self.held.get(group).filter(Replica::leads);
                 let members = led.map(|replica| replica.stream.replicas().members);
@@ -338,6 +350,40 @@ impl MetaGroup {
         }
     }
 
+    /// Whether the list's leader has the stream as `assigned` says. This server's list may be old, above all after a restart:
+    /// acting on it would undo later changes. Waits a moment for news before it says no.
+    pub(super) async fn confirm(&self, assigned: &Assigned) -> bool {
+        let mut changes = self.changes();
+        let question = Question::Listed {
+            group: assigned.group,
+            version: assigned.version,
+            placed: assigned.placed,
+        };
+        // A server that was removed from the cluster hears of no new leader.
+        let mut servers: Vec<ServerId> = self.status().leader.into_iter().collect();
+        servers.extend(self.peers.all().iter().map(|peer| peer.id));
+        for server in servers {
+            match self.ask::<Option<bool>>(server, &question).await.flatten() {
+                Some(true) => return true,
+                Some(false) => break,
+                None => {}
+            }
+        }
+        let _no_news = timeout(NEWS, changes.changed()).await;
+        false
+    }
+
+    /// The leader's answer to [`Question::Listed`].
+    async fn lists(&self, group: u64, version: u64, placed: u64) -> Option<bool> {
+        if !self.leads() {
+            return None;
+        }
+        // A follower may apply an entry before its leader does.
+        timeout(NEWS, self.has_applied(version.max(placed))).await.ok()?;
+        let is_same = |assigned: &Arc<Assigned>| (assigned.version, assigned.placed) == (version, placed);
+        Some(self.read(|registry| registry.group(group).is_some_and(is_same)))
+    }
+
     /// Whether this server belongs to a group of `servers` that is about to be made.
     fn joins(&self, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
         let is_new = self.status().members.voters.iter().all(BTreeSet::is_empty);
@@ -346,6 +392,13 @@ impl MetaGroup {
             self.begins();
         }
         joins
+    }
+
+    /// Waits until the replica of `group`, which entry `index` deleted, is gone.
+    async fn has_removed(&self, group: u64, index: u64) -> bool {
+        self.has_applied(index).await;
+        let gone = until(|| self.held.get(group).is_none().then_some(())).await;
+        gone.is_some()
     }
 
     async fn infos(&self, groups: Vec<u64>) -> Vec<(u64, String)> {

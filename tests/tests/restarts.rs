@@ -118,3 +118,21 @@ fn an_old_list_does_not_revive_a_deleted_stream() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_replica_replays_messages_under_the_limits_of_their_time() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        let at = leader(&done(&servers[0], "STREAM.CREATE.S", &config("S", 3, 10)).await?)?;
+        fill(&servers[at].jetstream().await?, "S", 1..=50).await?;
+        done(&servers[at], "STREAM.UPDATE.S", &config("S", 3, 1000)).await?;
+        fill(&servers[at].jetstream().await?, "S", 51..=51).await?;
+        let follower = (at + 1) % 3;
+        state_at(&servers[follower], "S", 51).await?;
+        servers[follower].restart().await?;
+        for server in &servers {
+            assert_eq!(state_at(server, "S", 51).await?["first_seq"], 41);
+        }
+        Ok(())
+    })
+}

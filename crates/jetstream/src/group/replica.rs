@@ -86,6 +86,15 @@ impl StreamGroup {
         self.restored(now);
     }
 
+    /// Has a new leader propose the configuration if its log has no entry yet. A replica without a checkpoint begins
+    /// with the stream's latest configuration, and would otherwise apply early entries under later limits.
+    pub fn propose_first_config(&mut self) {
+        if self.applied == LogIndex(0) {
+            let config = Box::new(self.stream.config().clone());
+            self.propose_in_order(&Command::Config(config), None);
+        }
+    }
+
     /// Makes this replica a follower. Ends pull requests, and returns the requests that fail with the leadership.
     /// Publishers get no answer: entries in flight may still be committed, and then come by [`Self::replay`].
     pub fn step_down(&mut self, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {

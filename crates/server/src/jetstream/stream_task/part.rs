@@ -187,6 +187,7 @@ impl StreamTask {
     /// Begins to lead the stream.
     fn elected(&mut self, term: u64) {
         self.follows = false;
+        self.group.propose_first_config();
         self.stream.leads.store(term, Ordering::Release);
         self.stream.consumers.write().clear();
         self.know_consumers();

@@ -49,4 +49,4 @@ pub(super) async fn compare(group: &MetaGroup, number: u64, replica: &Replica) {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

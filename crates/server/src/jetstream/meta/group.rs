@@ -42,6 +42,10 @@ const LOST: Duration = Duration::from_secs(4);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lost;
 
+/// An entry of a later version.
+#[derive(Debug)]
+struct Unreadable;
+
 /// Waiter for an entry: gets its place, and whether it counted.
 type Waiting = oneshot::Sender<(u64, Applied)>;
 
@@ -69,6 +73,8 @@ struct Part {
     life: u64,
     /// Makes the member reachable for the others until it is dropped.
     _hosted: Option<Hosted>,
+    /// The entry of a later version at which the member stopped.
+    unreadable: Option<LogIndex>,
 }
 
 /// The meta group as this server sees it.
@@ -130,6 +136,7 @@ impl MetaGroup {
                 _hosted: Some(peers.host(META, Arc::clone(&member))),
                 member,
                 life: 0,
+                unreadable: None,
             }),
             told: sender,
             peers,
@@ -214,7 +221,13 @@ impl MetaGroup {
 
     /// Status of the group as this server knows it.
     pub(crate) fn status(&self) -> Status {
-        self.member().status()
+        let mut status = self.member().status();
+        let unreadable = self.part.lock().unreadable;
+        if let Some(at) = unreadable {
+            status.failure = Some(format!("entry {at} of the list of streams is of a later version"));
+            (status.leader, status.leads, status.serves, status.lacks) = (None, false, false, None);
+        }
+        status
     }
 
     /// Tells of every entry that is applied.
@@ -253,7 +266,9 @@ impl MetaGroup {
         }
         match event {
             Event::Committed { at, what } => {
-                self.apply(at, what, jetstream);
+                if self.apply(at, what, jetstream).is_err() {
+                    return self.stop_before(at);
+                }
                 self.member().applied(at);
                 self.applied.send_replace(at.0);
             }
@@ -268,7 +283,25 @@ impl MetaGroup {
         }
     }
 
-    fn apply(&self, at: LogIndex, what: What, jetstream: &Arc<JetStream>) {
+    /// Ends the member before entry `at`, which this version cannot read. Skipping it would give this server another list than
+    /// the others for good; this way a later version goes on from there.
+    fn stop_before(&self, at: LogIndex) {
+        tracing::error!(
+            "Entry {at} of the list of streams is of a later version: this server follows the list no further until it is upgraded"
+        );
+        let member = {
+            let mut part = self.part.lock();
+            (part._hosted, part.unreadable) = (None, Some(at));
+            part.life += 1;
+            Arc::clone(&part.member)
+        };
+        tokio::spawn(async move { member.stop().await });
+        let mut state = self.state.lock();
+        state.leads = None;
+        state.waiting.clear();
+    }
+
+    fn apply(&self, at: LogIndex, what: What, jetstream: &Arc<JetStream>) -> Result<(), Unreadable> {
         let (flight, body) = match what {
             What::Own(flight, body) => (Some(flight), body),
             What::Body(body) => (None, body),
@@ -276,15 +309,14 @@ impl MetaGroup {
                 let mut state = self.state.lock();
                 state.leads = mine.then_some(term);
                 state.waiting.clear();
-                return;
+                return Ok(());
             }
-            What::Members(_) => return,
+            What::Members(_) => return Ok(()),
         };
-        let EntryBody::Command(bytes) = body else { return };
-        let Some(entry) = Entry::decode(&bytes) else {
-            tracing::error!("Entry {at} of the list of streams is of a later version: it is skipped");
-            return;
+        let EntryBody::Command(bytes) = body else {
+            return Ok(());
         };
+        let entry = Entry::decode(&bytes).ok_or(Unreadable)?;
         let mut state = self.state.lock();
         let gone = match &entry {
             Entry::Delete { group } => state.registry.group(*group).cloned(),
@@ -304,6 +336,7 @@ impl MetaGroup {
         if let Some(waiting) = waiting {
             let _gone = waiting.send((at.0, applied));
         }
+        Ok(())
     }
 
     /// The present list, for a server that needs a copy.
@@ -356,6 +389,7 @@ impl MetaGroup {
             _hosted: Some(self.peers.host(META, Arc::clone(&member))),
             member,
             life,
+            unreadable: None,
         };
         self.applied.send_replace(at.0);
         Ok(())
@@ -459,3 +493,6 @@ async fn drive(
         group.take(life, event, &jetstream);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -29,7 +29,7 @@ fn a_replica_that_differs_from_most_is_odd() {
 }
 
 /// Starts server `n` of a cluster, without a port for clients.
-async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Server> {
+pub(in crate::jetstream) async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Server> {
     let file = folder.join(format!("{n}.conf"));
     let routes: Vec<String> = ports
         .iter()

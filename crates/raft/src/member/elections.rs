@@ -138,6 +138,14 @@ impl Elections {
             || is_denied()
     }
 
+    /// Notes that the server runs at `now`, in a round that leaves this member out. Several slow rounds would otherwise
+    /// count as one suspension.
+    pub fn pass(&mut self, now: Duration) {
+        if self.asked.is_some_and(|asked| now.saturating_sub(asked) <= LEASE) {
+            self.asked = Some(now);
+        }
+    }
+
     /// Decides the next step at `now`; to be called about every 50 ms. `random` spreads repeated elections.
     pub fn decide(
         &mut self,
@@ -281,6 +289,9 @@ impl Elections {
         u32::try_from(at).unwrap_or(0)
     }
 }
+
+#[cfg(test)]
+mod busy_tests;
 
 #[cfg(test)]
 mod tests {

@@ -95,6 +95,8 @@ fn round(peers: &Peers, is_turn: impl Fn(u64) -> bool) -> Vec<u64> {
                 seat.member.ask_leader();
             }
             course.stale = stale;
+        } else {
+            course.elections.pass(now);
         }
         if course.leads {
             leads.push(seat.group);

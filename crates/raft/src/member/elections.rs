@@ -21,6 +21,11 @@ const LINGER: Duration = Duration::from_secs(1);
 const RANK: Duration = Duration::from_millis(150);
 /// Delay after a lost election, plus up to half as much.
 const AGAIN: Duration = Duration::from_millis(400);
+/// How often that delay is doubled while a quorum is there and elects nobody, from the third election on.
+const DOUBLINGS_MAX: u32 = 2;
+/// First elections that a server has under way in all its groups. With a thousand at once, answers come after the
+/// candidates have given up. Later candidates of a group get half of this room, so that the first ones go ahead.
+const CAMPAIGNS_MAX: usize = 64;
 
 /// State of another server.
 #[derive(Debug, Clone, Copy, Default)]
@@ -97,6 +102,12 @@ pub struct Elections {
     has_asked: bool,
     /// When another server began to claim the lead, while this member knows no leader.
     claimed: Option<Duration>,
+    /// Elections begun with a quorum in reach since the leader was lost.
+    tries: u32,
+    /// The term at the last decision.
+    term: u64,
+    /// First elections under way on this server.
+    campaigns: usize,
 }
 
 impl Elections {
@@ -121,6 +132,9 @@ impl Elections {
             stepped_down: None,
             has_asked: false,
             claimed: None,
+            tries: 0,
+            term: 0,
+            campaigns: 0,
         }
     }
 
@@ -146,6 +160,17 @@ impl Elections {
         }
     }
 
+    /// Whether this member's first election is under way.
+    #[must_use]
+    pub const fn is_campaigning(&self) -> bool {
+        self.tries == 1 && self.due.is_some()
+    }
+
+    /// Notes how many members of this server [are campaigning](Self::is_campaigning). A first election waits for room.
+    pub const fn set_campaigns(&mut self, campaigns: usize) {
+        self.campaigns = campaigns;
+    }
+
     /// Decides the next step at `now`; to be called about every 50 ms. `random` spreads repeated elections.
     pub fn decide(
         &mut self,
@@ -155,15 +180,17 @@ impl Elections {
         random: u64,
     ) -> Option<Act> {
         let asked = self.asked.replace(now).unwrap_or(now);
+        let is_new_term = std::mem::replace(&mut self.term, status.term) != status.term;
         if status.serves && !status.leads {
             // A removed server may not learn that the others continued.
             return Some(Act::StepDown);
         }
         if !status.members.is_voter(self.me) {
+            self.tries = 0;
             return None;
         }
         if status.leads {
-            self.due = None;
+            (self.due, self.tries) = (None, 0);
             // A server that was suspended missed the others' elections.
             let was_stopped = now.saturating_sub(asked) > LEASE;
             let is_cut_off = was_stopped || !self.hears_quorum(now, status, servers);
@@ -174,17 +201,46 @@ impl Elections {
         }
         (self.stepped_down, self.beats) = (None, false);
         if !self.is_lost(now, status, servers) {
-            self.due = None;
+            (self.due, self.tries) = (None, 0);
             return None;
         }
+        if is_new_term {
+            // A candidate has won its pre-vote: another election would end this one.
+            let decided = now + AGAIN + RANK * self.rank(status);
+            self.due = self.due.map(|due| due.max(decided));
+        }
+        let has_quorum = self.hears_quorum(now, status, servers);
+        self.campaign(now, status, has_quorum, random)
+    }
+
+    /// Starts an election when it is due.
+    fn campaign(&mut self, now: Duration, status: &Status, has_quorum: bool, random: u64) -> Option<Act> {
         let rank = self.rank(status);
-        let due = *self.due.get_or_insert(now + RANK * rank);
+        let pre = status.members.all().len() > 1;
+        // Other elections cost no answers: they take no room, and are repeated soon.
+        let is_answered = pre && has_quorum;
+        if !is_answered {
+            self.tries = 0;
+        }
+        let first = now + RANK * rank;
+        let due = *self.due.get_or_insert(first);
+        let room = if rank == 0 {
+            CAMPAIGNS_MAX
+        } else {
+            CAMPAIGNS_MAX / 2
+        };
+        if is_answered && self.tries == 0 && self.campaigns >= room {
+            self.due = Some(due.max(first));
+            return None;
+        }
         if now < due {
             return None;
         }
-        let spread = u64::try_from(AGAIN.as_millis()).unwrap_or(0) / 2;
-        self.due = Some(now + AGAIN + Duration::from_millis(random % spread));
-        let pre = status.members.all().len() > 1;
+        self.tries = self.tries.saturating_add(u32::from(is_answered));
+        // The first two may fail on the lease of the lost leader.
+        let again = AGAIN * 2_u32.pow(self.tries.saturating_sub(2).min(DOUBLINGS_MAX));
+        let spread = u64::try_from(again.as_millis()).unwrap_or(2) / 2;
+        self.due = Some(now + again + Duration::from_millis(random % spread));
         Some(Act::Elect { pre })
     }
 

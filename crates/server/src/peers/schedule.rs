@@ -16,6 +16,8 @@ use super::Peers;
 const ROUND: Duration = Duration::from_millis(50);
 /// Groups in which nothing happens are looked at in one of so many rounds.
 const CALM_ROUNDS: u64 = 5;
+/// The meta group, whose elections wait for no others.
+const URGENT: u64 = 0;
 
 /// A hosted group.
 #[derive(Debug)]
@@ -75,14 +77,21 @@ pub(super) async fn run(peers: Arc<Peers>) {
 fn round(peers: &Peers, is_turn: impl Fn(u64) -> bool) -> Vec<u64> {
     let now = peers.now();
     let mut leads = Vec::new();
-    for seat in peers.seats() {
+    let seats = peers.seats();
+    let is_campaigning = |seat: &&Arc<Seat>| seat.course.lock().elections.is_campaigning();
+    let mut campaigns = seats.iter().filter(is_campaigning).count();
+    for seat in seats {
         let mut course = seat.course.lock();
         if is_turn(seat.group) || course.elections.is_lively() {
             let status = seat.member.status();
             course.leads = status.leads;
             let mut heard = peers.directory.lock().heard(&status.members, seat.group);
             peers.stand_in(&status.members, &mut heard);
+            campaigns -= usize::from(course.elections.is_campaigning());
+            let ahead = if seat.group == URGENT { 0 } else { campaigns };
+            course.elections.set_campaigns(ahead);
             let act = course.elections.decide(now, &status, &heard, rand::random());
+            campaigns += usize::from(course.elections.is_campaigning());
             if let Some(act) = act {
                 if act != Act::Beat {
                     tracing::debug!("Group {}: {act:?}, as {status:?}", seat.group);

@@ -17,13 +17,18 @@ use super::super::stream_task::StreamTask;
 use super::comparing::Content;
 use super::quorum::Stranded;
 
-/// Between tries to replace damaged messages.
-const MEND_AGAIN: Duration = Duration::from_secs(30);
+/// Longest time between tries to replace damaged messages.
+const MEND_AGAIN_MAX: Duration = Duration::from_secs(30);
 
 /// Time without a change after which a stream's replicas are compared.
 const SETTLES: Duration = Duration::from_secs(10);
 /// Replicas that are compared at once.
 const COMPARED_MAX: usize = 16;
+
+/// Delay after a repair failed, and `before` others. It is short at first, since the other servers may only be starting.
+fn mend_delay(before: u32) -> Duration {
+    Duration::from_secs(2_u64.saturating_pow(before)).min(MEND_AGAIN_MAX)
+}
 
 /// A replica.
 #[derive(Debug, Clone)]
@@ -34,6 +39,8 @@ pub(crate) struct Replica {
     pub(super) refused: u64,
     /// Earliest time to replace damaged messages.
     mends_at: Option<Instant>,
+    /// Tries to replace them that failed.
+    failed_mends: u32,
     /// Last committed entry at the last check, and the time of the last comparison with other replicas.
     seen: Option<LogIndex>,
     compared: Option<LogIndex>,
@@ -160,6 +167,7 @@ impl Held {
             account: Arc::clone(account),
             refused: 0,
             mends_at: None,
+            failed_mends: 0,
             seen: None,
             compared: None,
             is_odd: None,
@@ -194,7 +202,8 @@ impl Held {
     /// Delays the next repair of the group's damaged messages.
     pub(super) fn put_off(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
-            replica.mends_at = Some(Instant::now() + MEND_AGAIN);
+            replica.mends_at = Some(Instant::now() + mend_delay(replica.failed_mends));
+            replica.failed_mends = replica.failed_mends.saturating_add(1);
         }
     }
 
@@ -296,5 +305,16 @@ impl Held {
             }
         }
         elected
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_repairs_are_repeated_soon_at_first() {
+        let seconds = [0, 1, 4, 5, u32::MAX].map(|before| mend_delay(before).as_secs());
+        assert_eq!(seconds, [1, 2, 16, 30, 30]);
     }
 }

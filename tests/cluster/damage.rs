@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use natterjack_tests::Outcome;
+use rustix::process::Signal;
 
 use crate::servers::Cluster;
 
@@ -167,8 +168,19 @@ impl Cluster {
         Ok(harmed.join(", "))
     }
 
-    /// Keeps a copy of a server's store, to put old files back from later.
-    pub(crate) fn keep_old(&self, n: usize) -> Outcome {
+    /// Keeps a copy of each server's store, to put old files back from later. Stops the server for that, so that it writes
+    /// checkpoints and changes no file meanwhile.
+    pub(crate) async fn keep_old(&mut self) -> Outcome {
+        for n in 0..self.nodes.len() {
+            self.signal(n, Signal::TERM)?;
+            self.copy_store(n)?;
+            self.start(n)?;
+            self.await_health(n).await?;
+        }
+        Ok(())
+    }
+
+    fn copy_store(&self, n: usize) -> Outcome {
         let folder = &self.nodes[n].folder;
         let (store, old) = (folder.join("store"), folder.join("old"));
         for files in [Files::Log, Files::Messages, Files::State] {

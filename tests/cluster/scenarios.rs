@@ -348,8 +348,8 @@ async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
     fill(cluster).await?;
     let load = Load::begin(cluster, 3).await?;
     settled(cluster, 3).await?;
-    (0..cluster.nodes.len()).try_for_each(|n| cluster.keep_old(n))?;
-    fill(cluster).await?;
+    cluster.keep_old().await?;
+    load.goes_on(RESUMES).await?;
     finish(cluster, load, 3).await?;
     let (mut done, mut failed) = (0, Vec::new());
     for (n, (how, files)) in harm::ALL.iter().take(kinds).enumerate() {
@@ -359,7 +359,8 @@ async fn damage(cluster: &mut Cluster, kinds: usize) -> Outcome<String> {
         let since = cluster.log_len(n)?;
         let outcome = match suffer(cluster, &load, Fault::Damage(*how, *files), n).await {
             Ok(_) => finish(cluster, load, 3).await,
-            Err(error) => Err(error),
+            // The server may be down, so that later kinds would only hide this error.
+            Err(error) => return Err(format!("{how:?} of {files:?}: {error}").into()),
         };
         let said = cluster.said_since(n, since)?;
         let told = said
@@ -555,6 +556,7 @@ async fn random(cluster: &mut Cluster) -> Outcome<String> {
     cluster.start_all().await?;
     let load = Load::begin(cluster, 3).await?;
     fill(cluster).await?;
+    cluster.keep_old().await?;
     let registers = Registers::begin(cluster).await?;
     let end = Instant::now() + Duration::from_secs_f64(cluster.given.minutes * 60.0);
     let mut state = cluster.given.seed;
@@ -573,7 +575,6 @@ async fn random(cluster: &mut Cluster) -> Outcome<String> {
         if matches!(fault, Fault::Damage(..)) {
             // Two damaged copies of three may be more than can be healed.
             settled(cluster, 3).await?;
-            cluster.keep_old(n)?;
         }
         worst = worst.max(suffer(cluster, &load, fault, n).await?);
         faults += 1;

@@ -148,6 +148,36 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
 }
 
 #[test]
+fn the_only_replica_goes_on_without_its_checkpoints_and_keeps_its_segments() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        let made = api(&servers[0].client().await?, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        assert!(made.get("error").is_none(), "{made}");
+        let at = (follower(&servers, "S").await? + 2) % 3;
+        let jetstream = servers[at].jetstream().await?;
+        for _ in 0..100 {
+            jetstream.publish("S", vec![7; 8 * PAYLOAD].into()).await?.await?;
+        }
+        servers[at].interrupt().await?;
+        let segments = segments(&jetstream_folder(&servers[at]).join("streams"))?;
+        let first = segments.first().ok_or("no segment: this shows nothing")?;
+        for name in ["CHECKPOINT", "CHECKPOINT.copy"] {
+            std::fs::remove_file(first.with_file_name(name))?;
+        }
+        servers[at].restart().await?;
+        let jetstream = servers[at].jetstream().await?;
+        let ack = eventually("an acknowledgement", SOON, || async {
+            Ok(jetstream.publish("S", "more".into()).await?.await.ok())
+        })
+        .await?;
+        // The journal has everything if nothing was purged yet.
+        let is_replayed = ack.sequence > 100;
+        assert!(is_replayed || first.with_extension("dat.damaged").exists());
+        Ok(())
+    })
+}
+
+#[test]
 fn replicas_of_deleted_streams_are_removed() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;

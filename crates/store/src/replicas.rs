@@ -80,12 +80,14 @@ impl Store {
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
         self.note_opened(id)?;
         self.note_used(id);
+        let found = self.find_member(id);
+        let is_purged = found.head.as_ref().is_some_and(|head| head.index > LogIndex(0));
         let journal = Replay {
             is_member: true,
+            is_cut: found.is_damaged || is_purged,
             ..Replay::default()
         };
         let mut opened = self.open_log(id, &on_disk(options), options.storage, journal)?;
-        let found = self.find_member(id);
         let log = self.new_member(id, opened.checkpoint, found);
         opened.log.join(Arc::clone(log.shared()));
         Ok((log, Box::new(opened.log)))

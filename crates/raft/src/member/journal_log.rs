@@ -93,7 +93,13 @@ impl JournalLog {
             (read, None) => read?.unwrap_or_default(),
         };
         let kept = Mutex::new(Kept { vote, doubts });
-        Ok(Arc::new(Self { log, kept }))
+        let is_emptied = is_alone && log.damage().is_some() && log.last().is_none();
+        let opened = Arc::new(Self { log, kept });
+        if is_emptied {
+            // The member has to form its group again, which one with a vote cannot.
+            opened.keep(|kept| kept.vote = None, Box::new(|_| ()));
+        }
+        Ok(opened)
     }
 
     /// Marks the log as incomplete, because something beside it shows that entries are lost.

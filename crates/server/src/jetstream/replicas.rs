@@ -137,8 +137,13 @@ impl JsAccount {
             .damage()
             .or_else(|| has_forgotten.then_some("the journal is gone"))
         {
+            let then = if is_alone {
+                "no other server has the stream, so messages may be lost"
+            } else {
+                "it may not vote until it has copied the rest from other servers"
+            };
             tracing::error!(
-                "The replica of stream '{} > {}' is incomplete, as {why}: it may not vote until it has copied the rest from other servers",
+                "The replica of stream '{} > {}' is incomplete, as {why}: {then}",
                 assignment.account,
                 assignment.config.name
             );

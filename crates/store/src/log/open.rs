@@ -33,7 +33,7 @@ pub(crate) struct Replay {
     pub(crate) entries: Vec<Waiting>,
     /// Whether some entries were emptied because a checkpoint covered them.
     pub(crate) is_erased: bool,
-    /// Whether messages after the last entry may be missing.
+    /// Whether messages after the last entry may be missing; for a replica, whether any of its entries may be.
     pub(crate) is_cut: bool,
     /// Whether the stream is a replica, whose log replays committed entries only.
     pub(crate) is_member: bool,
@@ -146,8 +146,7 @@ impl StreamLog {
         let Some(checkpoint) = newest else {
             log.remove_runs(&Checkpoint::default())?;
             if journal.is_member {
-                // The journal replays everything.
-                log.remove_strays(&Checkpoint::default())?;
+                log.drop_segments(journal.is_cut)?;
                 return Ok(Opened {
                     log,
                     checkpoint: None,
@@ -178,6 +177,19 @@ impl StreamLog {
             checkpoint: Some((checkpoint.applied, checkpoint.owner)),
             entries,
         })
+    }
+
+    /// Removes the segments of a replica without a checkpoint, whose log replays everything. If that log `is_cut` they
+    /// are quarantined instead: no other server may have their messages.
+    fn drop_segments(&self, is_cut: bool) -> io::Result<()> {
+        let none = Checkpoint::default();
+        if !is_cut {
+            return self.remove_strays(&none);
+        }
+        for path in self.strays(&none)? {
+            self.context.damage.quarantine(self.context.disk.as_ref(), &path);
+        }
+        Ok(())
     }
 
     /// The newest checkpoint, and whether both copies are intact again. Files that only the older one names must stay

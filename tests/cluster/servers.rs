@@ -128,11 +128,12 @@ impl Cluster {
         let ip = place.ip;
         let mut text = format!(
             "server_name: {name}\nlisten: \"{ip}:{client}\"\nhttp: \"{ip}:{monitor}\"\n\
-             jetstream {{ store_dir: {:?}, max_file: 4GB, max_mem: 256MB }}\n\
-             accounts {{ $SYS {{ users: [ {{ user: sys, password: sys }} ] }} }}\n",
+             jetstream {{ store_dir: {:?}, max_file: 4GB, max_mem: 256MB }}\n",
             folder.join("store")
         );
         if !self.nodes[n].is_alone {
+            // Not for a server alone: beside other accounts, commit 176696d gives `$G` no JetStream.
+            text.push_str("accounts { $SYS { users: [ { user: sys, password: sys } ] } }\n");
             let mut routes = String::new();
             for node in &self.nodes {
                 write!(routes, "\"nats://{}:{}\", ", node.place.ip, node.cluster)?;

@@ -42,12 +42,17 @@ fn on_disk(options: &StreamOptions) -> StreamOptions {
 }
 
 impl Store {
-    /// Takes the journal entries of a replica.
-    fn find_member(&self, id: GroupId) -> Found {
+    /// Takes the journal entries of a replica; `was_alone` if they may be those of a stream without replicas.
+    fn find_member(&self, id: GroupId, was_alone: bool) -> Found {
+        let head = self.members.heads.get(&id).cloned();
+        let entries = self.recovered.lock().remove(&id).unwrap_or_default();
+        // A head is written before a replica's first entry. A missing journal file looks like one that was freed.
+        let has_lost_head = !was_alone && head.is_none() && !entries.is_empty();
         Found {
-            head: self.members.heads.get(&id).cloned(),
-            entries: self.recovered.lock().remove(&id).unwrap_or_default(),
-            is_damaged: self.members.is_damaged(id),
+            was_alone: was_alone && head.is_none(),
+            head,
+            entries,
+            is_damaged: has_lost_head || self.members.is_damaged(id),
         }
     }
 
@@ -66,8 +71,8 @@ impl Store {
         Ok((log, Box::new(messages)))
     }
 
-    /// Opens an existing replica, or continues a stream as a replica, and creates it if missing. Messages are those of
-    /// the checkpoint; later entries are in the log and are applied once the group commits them.
+    /// Opens an existing replica, and creates it if missing. Messages are those of the checkpoint; later entries are in
+    /// the log and are applied once the group commits them.
     ///
     /// Data that the other replicas rely on may be lost: see [`MemberLog::damage`].
     ///
@@ -78,9 +83,30 @@ impl Store {
         id: GroupId,
         options: &StreamOptions,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
+        self.open_member(id, options, false)
+    }
+
+    /// Continues a stream without replicas as a replica. Otherwise as [`Store::open_member_stream`].
+    ///
+    /// # Errors
+    /// As [`Store::open_stream`].
+    pub fn continue_as_member_stream(
+        &self,
+        id: GroupId,
+        options: &StreamOptions,
+    ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
+        self.open_member(id, options, true)
+    }
+
+    fn open_member(
+        &self,
+        id: GroupId,
+        options: &StreamOptions,
+        was_alone: bool,
+    ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
         self.note_opened(id)?;
         self.note_used(id);
-        let found = self.find_member(id);
+        let found = self.find_member(id, was_alone);
         let is_purged = found.head.as_ref().is_some_and(|head| head.index > LogIndex(0));
         let journal = Replay {
             is_member: true,
@@ -101,7 +127,7 @@ impl Store {
         self.note_opened(id)?;
         self.note_used(id);
         let checkpoint = self.open_group(id)?;
-        Ok(self.new_member(id, checkpoint, self.find_member(id)))
+        Ok(self.new_member(id, checkpoint, self.find_member(id, false)))
     }
 
     fn new_member(&self, id: GroupId, checkpoint: Option<(LogIndex, Bytes)>, found: Found) -> MemberLog {

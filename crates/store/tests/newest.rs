@@ -1,4 +1,4 @@
-//! The journal file in use is missing or cut short: the store says so, and replicas do not trust their votes until they
+//! A journal file is missing or cut short: the store says so, and replicas do not trust their votes until they
 //! have made their logs anew.
 
 #![expect(
@@ -106,6 +106,24 @@ fn a_lost_newest_file_is_damage() {
         assert!(damage(&store).iter().all(Option::is_some), "{way}");
         store.shutdown();
     }
+}
+
+/// The oldest file has the only head. Without it the log passed for one that was never replicated: no vote, and empty entries
+/// in place of the lost ones.
+#[test]
+fn a_lost_oldest_file_is_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open(folder.path());
+    let logs = GROUPS.map(|id| store.member_group(id).unwrap());
+    for index in 1..30 {
+        logs.iter().for_each(|log| append(log, index));
+    }
+    store.shutdown();
+    drop((logs, store));
+    fs::remove_file(&journal(folder.path())[0]).unwrap();
+    let store = open(folder.path());
+    assert!(damage(&store).iter().all(Option::is_some));
+    store.shutdown();
 }
 
 #[test]

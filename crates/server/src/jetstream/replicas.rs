@@ -239,7 +239,10 @@ impl JetStream {
             // Opening stored data takes time.
             Some(local) => {
                 assignment.group = local;
-                aside(true, || self.store.open_member_stream(local, &options))
+                aside(true, || match own {
+                    Some(_) => self.store.continue_as_member_stream(local, &options),
+                    None => self.store.open_member_stream(local, &options),
+                })
             }
             None => {
                 assignment.group = self.next_group();

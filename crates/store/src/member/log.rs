@@ -30,8 +30,10 @@ struct State {
 /// Journal entries of a replica.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Newest head; `None` if the group was not replicated before.
+    /// Newest head, if there is one.
     pub(crate) head: Option<part::ReplicaHead>,
+    /// Whether the entries are those of a stream that was not replicated before.
+    pub(crate) was_alone: bool,
     pub(crate) entries: Vec<Waiting>,
     /// Whether some of them are damaged.
     pub(crate) is_damaged: bool,
@@ -77,7 +79,7 @@ impl Log {
                 continue;
             };
             // In a log that was not replicated, messages refused on a full disk leave gaps.
-            while found.head.is_none() && frame.index > slots.end() {
+            while found.was_alone && frame.index > slots.end() {
                 slots.push(frame.term, LogBody::Own(Bytes::new()));
             }
             if frame.lsn > since {

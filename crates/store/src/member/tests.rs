@@ -361,7 +361,7 @@ fn a_stream_without_replicas_goes_on_as_a_member() {
     let opened = || open(&disk.crash(disk.operations(), Crash::Lose));
     let store = opened();
     let (log, _messages) = store
-        .open_member_stream(GroupId(7), &StreamOptions::default())
+        .continue_as_member_stream(GroupId(7), &StreamOptions::default())
         .unwrap();
     assert_eq!((log.purged(), log.last()), (None, Some(at(1, 3))));
     assert_eq!(log.read(LogIndex(1)..LogIndex(9), 1 << 20).unwrap().len(), 3);

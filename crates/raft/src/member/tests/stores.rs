@@ -69,7 +69,7 @@ impl StoreDisk {
             segment_bytes: 16 * 1024,
             ..StreamOptions::default()
         };
-        let (log, messages) = store.open_member_stream(GROUP, &options).unwrap();
+        let (log, messages) = store.continue_as_member_stream(GROUP, &options).unwrap();
         self.0.lock().log = Some(log);
         messages
     }

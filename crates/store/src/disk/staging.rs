@@ -9,6 +9,8 @@ use memmap2::{Advice, MmapMut};
 
 /// Size and alignment of a huge page, bytes.
 const HUGE_BYTES: usize = 2 * 1024 * 1024;
+/// A buffer of less than this part of a huge page gets none: clearing one takes longer than such writes gain.
+const HUGE_SHARE: usize = 4;
 
 /// Memory for which the system uses transparent huge pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +39,7 @@ impl HugePages {
     }
 }
 
-/// A buffer that begins at a huge page.
+/// A buffer that begins at a page; a large one at a huge page.
 #[derive(Debug)]
 pub(super) struct Staging {
     map: MmapMut,
@@ -46,6 +48,10 @@ pub(super) struct Staging {
 
 impl Staging {
     pub(super) fn new(bytes: usize) -> io::Result<Self> {
+        if bytes < HUGE_BYTES / HUGE_SHARE {
+            let (map, used) = (MmapMut::map_anon(bytes)?, 0..bytes);
+            return Ok(Self { map, used });
+        }
         let pages = bytes.next_multiple_of(HUGE_BYTES);
         let map = MmapMut::map_anon(pages + HUGE_BYTES)?;
         let address = map.as_ptr().addr();

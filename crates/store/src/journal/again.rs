@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::files::CreateError;
+use super::round::Size;
 use super::writer::{Entry, Writer};
 use super::{AppendError, Shared};
 use crate::disk::{is_full, passes};
@@ -86,7 +87,7 @@ impl Writer {
         })?;
         let all: Vec<Entry> = self.unsynced.iter().chain(entries).cloned().collect();
         if !all.is_empty() {
-            self.put_frames(&all, false)?;
+            self.put_frames(&all, Size::Small)?;
         }
         if let Some(current) = &self.current {
             current.file.sync_data()?;

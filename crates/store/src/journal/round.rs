@@ -18,6 +18,17 @@ pub(super) struct Round {
     waiting: Vec<Waiting>,
 }
 
+/// Size of a round, which decides how it is written. A round that is not synced at once counts as small.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Size {
+    /// Written through the system's cache.
+    Small,
+    /// Written with direct I/O.
+    Medium,
+    /// The same, with bodies at the place in a page that they have in memory.
+    Large,
+}
+
 pub(super) struct Waiting {
     done: Completion,
     /// Flag of the group, set when its messages are refused.

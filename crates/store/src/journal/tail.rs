@@ -8,7 +8,13 @@ use crate::disk::pieces::Pieces;
 use crate::disk::{DIRECT_BYTES, DiskFile};
 
 /// Bytes of one direct write: a round of 256 messages of 4 KiB.
-pub(super) const PIECE_BYTES: usize = 1024 * 1024 + 128 * 1024;
+const PIECE_BYTES: usize = 1024 * 1024 + 128 * 1024;
+
+/// Bytes of one direct write to files of `file_bytes`.
+pub(super) fn piece_bytes(file_bytes: u64) -> usize {
+    let whole = usize::try_from(file_bytes).unwrap_or(PIECE_BYTES);
+    whole.clamp(1, PIECE_BYTES).next_multiple_of(DIRECT_BYTES)
+}
 
 /// The page with the end of a file's last frame.
 #[derive(Debug, Default)]
@@ -26,6 +32,11 @@ impl Tail {
             begun: Some(begun.to_vec()),
             is_cold: false,
         }
+    }
+
+    /// Whether the last write used direct I/O.
+    pub(super) const fn is_cold(&self) -> bool {
+        self.is_cold
     }
 
     /// Writes `frames`, of `total` bytes, and padding at `at`. `large` ones use direct I/O if the content of the first

@@ -12,6 +12,9 @@ use crate::ids::{GroupId, LogIndex};
 const RELAXED_AGE: Duration = Duration::from_secs(1);
 /// Delay before entries that a full disk holds up are tried again.
 const HELD_WAIT: Duration = Duration::from_millis(100);
+/// Time for which a mark waits behind a direct write. The next round would have to write the mark's page out first, and its
+/// frames say the same.
+const MARK_WAIT: Duration = Duration::from_millis(2);
 
 /// Interval at which an idle journal looks whether a full disk has space again.
 const FULL_WAIT: Duration = Duration::from_secs(1);
@@ -100,6 +103,7 @@ impl Writer {
 
     /// Waits for work. When idle, first records which frames are durable.
     fn wait(&mut self) -> Work {
+        let mut may_linger = self.current.as_ref().is_some_and(|c| c.tail.is_cold());
         let mut queue = self.shared.queue.lock();
         loop {
             let idle = queue.pending.is_empty()
@@ -112,6 +116,10 @@ impl Writer {
                 return Work::take(&mut queue);
             }
             if self.marked < self.synced {
+                if std::mem::take(&mut may_linger) {
+                    let _something_came = self.shared.wake.wait_for(&mut queue, MARK_WAIT);
+                    continue;
+                }
                 drop(queue);
                 self.mark();
                 queue = self.shared.queue.lock();

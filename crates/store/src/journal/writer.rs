@@ -16,9 +16,9 @@ use super::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
 use super::part::{Heads, Part};
 use super::reserve::Reserve;
 use super::room::Room;
-use super::round::{Round, is_command};
+use super::round::{Round, Size, is_command};
 use super::source::Source;
-use super::tail::{PIECE_BYTES, Tail};
+use super::tail::{Tail, piece_bytes};
 use super::{AppendError, Pending, Settings, Shared, Start, SyncMode};
 use crate::batch::EntryBody;
 use crate::disk::pieces::Pieces;
@@ -31,7 +31,10 @@ use crate::seeded;
 const ROUND_FRAMES_MAX: usize = 4096;
 /// Bytes of one write, unless a single entry is larger.
 const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Least part of a file at which a synced round uses direct I/O; smaller ones gain nothing.
+/// Least bytes of a synced round that uses direct I/O. At 45 KiB that takes two thirds of the time and half of the processor
+/// time; a page or two gain nothing.
+const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
+/// Least part of a file at which a synced round is large: its bodies are written from where they are.
 const LARGE_SHARE: u64 = 128;
 /// Space is reserved ahead in steps of this size, bytes.
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
@@ -79,11 +82,11 @@ impl Current {
         pieces: &mut Pieces,
         mut frames: Vec<&[u8]>,
         total: u64,
-        large: bool,
+        direct: bool,
     ) -> io::Result<()> {
         frames.push(self.padding(total));
         let file = self.file.as_ref();
-        self.tail.write(pieces, file, self.at, &frames, total, large)
+        self.tail.write(pieces, file, self.at, &frames, total, direct)
     }
 
     /// Zeros after `total` bytes of frames, up to the end of the page or file; the next frames overwrite them. The
@@ -155,7 +158,7 @@ impl Writer {
             files,
             reserve,
             room,
-            pieces: Pieces::new(PIECE_BYTES),
+            pieces: Pieces::new(piece_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
             last_lsn,
@@ -242,10 +245,15 @@ impl Writer {
         }
         // Before another file begins, since the numbers of refused frames are reused.
         self.clean()?;
-        let large = is_forced && total as u64 >= self.settings.file_bytes / LARGE_SHARE;
-        let between = if large { frames.len() * GAP_BYTES_MAX } else { 0 };
+        let size = match total as u64 {
+            _ if !is_forced => Size::Small,
+            total if total >= self.settings.file_bytes / LARGE_SHARE => Size::Large,
+            MEDIUM_BYTES_MIN.. => Size::Medium,
+            _ => Size::Small,
+        };
+        let between = usize::from(size == Size::Large) * frames.len() * GAP_BYTES_MAX;
         self.ensure_file((total + between) as u64, commands)?;
-        self.put_frames(frames, large)
+        self.put_frames(frames, size)
             .map_err(|error| match error.downcast::<AppendError>() {
                 Ok(refused) => refused,
                 Err(error) => self.failed(&error),
@@ -256,8 +264,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Appends `frames` to the current file, with direct I/O if they are `large`.
-    pub(super) fn put_frames(&mut self, frames: &[Entry], large: bool) -> io::Result<()> {
+    /// Appends `frames` to the current file.
+    pub(super) fn put_frames(&mut self, frames: &[Entry], size: Size) -> io::Result<()> {
+        let (large, direct) = (size == Size::Large, size != Size::Small);
         let (heads, released) = (&self.heads, &self.released);
         let let_go = |group| match released.get(&group) {
             Some(lsn) if heads.has(group) => lsn.0,
@@ -276,7 +285,7 @@ impl Writer {
             large,
         };
         let layout = Layout::new(&place, frames).map_err(io::Error::other)?;
-        if let Err(error) = current.put(&mut self.pieces, layout.parts(), layout.total, large) {
+        if let Err(error) = current.put(&mut self.pieces, layout.parts(), layout.total, direct) {
             current.soiled = current.soiled.max(layout.total);
             return Err(error);
         }

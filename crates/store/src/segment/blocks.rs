@@ -195,6 +195,13 @@ impl Blocks {
         }
     }
 
+    /// Releases the resident pages of a permanent mapping.
+    pub(super) fn release_pages(&self) {
+        if let FileBytes::Held(bytes) = &self.state.lock().map {
+            super::map::release_pages(bytes);
+        }
+    }
+
     /// Closes the file, to which nothing more is appended.
     pub(crate) fn close(&self) {
         self.state.lock().file = None;

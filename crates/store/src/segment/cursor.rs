@@ -96,6 +96,7 @@ impl<'a> Cursor<'a> {
         }
         let at = place - self.run_at;
         let view = self.run.get(at..).and_then(RecordView::check);
+        self.segment.note_read(slot, view.map_or(0, RecordView::stride));
         let expected = self.segment.base.0 + slot as u64;
         let found = view.filter(|v| v.seq().0 == expected).map(|view| Passing {
             view,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::blocks::Blocks;
 use super::lazy::{FileBytes, Lazy};
-use super::map::is_torn;
+use super::map::{self, is_torn};
 use super::pool::Pool;
 use super::write::unknown_header;
 use super::{RECORDS_AT, SegmentId};
@@ -127,6 +127,16 @@ impl Data {
             }
             Self::Lazy(lazy) => lazy.close(),
             Self::Blocks(blocks) => blocks.map_anew(file),
+        }
+    }
+
+    /// Releases the resident pages of a permanent mapping.
+    pub(super) fn release_pages(&self) {
+        match self {
+            Self::Plain(bytes) => map::release_pages(bytes),
+            Self::Blocks(blocks) => blocks.release_pages(),
+            // Few such files are mapped at a time.
+            Self::Lazy(_) => {}
         }
     }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::gathered::SubjectTable;
 use super::heads::{self, Head, Heads};
 use super::lazy::FileBytes;
-use super::map::is_torn;
+use super::map::{self, is_torn};
 use super::pool::Pool;
 use super::postings::{self, Postings};
 use crate::codec::{self, In};
@@ -171,7 +171,16 @@ impl SegmentIndex {
                 }
             }
         }
+        // Parsing touches few bytes, but the system maps up to megabytes around each.
+        self.release_pages();
         self
+    }
+
+    /// Releases the resident pages of its mapping.
+    pub(super) fn release_pages(&self) {
+        if let ContentLocation::Open(content) = &self.place {
+            map::release_pages(&content.offsets);
+        }
     }
 
     /// Switches to `content` of the same file at `path`.

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use memmap2::{Mmap, MmapOptions};
 use parking_lot::Mutex;
-use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
+use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 
 /// Maps the first `len` bytes of `file`.
 ///
@@ -54,6 +54,24 @@ pub(crate) fn is_torn(bytes: &[u8]) -> bool {
     faults() > 0 && Region::of(bytes.as_ptr().addr()).is_some_and(|r| r.faults.load(Ordering::Relaxed) > 0)
 }
 
+/// Takes the mapping around `bytes` out of the resident memory of the process; the next read maps its pages again. Does
+/// nothing if `bytes` are not mapped from a file.
+pub(super) fn release_pages(bytes: &[u8]) {
+    let Some(first) = bytes.first() else { return };
+    let range = {
+        // Regions change under this lock only.
+        let _unchanged = FREE.lock();
+        let region = Region::of(std::ptr::from_ref(first).addr());
+        region.map(|r| (r.start.load(Ordering::Relaxed), r.len.load(Ordering::Relaxed)))
+    };
+    let Some((start, len)) = range else { return };
+    let start = std::ptr::with_exposed_provenance_mut(start);
+    #[expect(unsafe_code, reason = "this advice would discard memory that no file holds")]
+    // SAFETY: the range is a read-only, shared mapping of a file, which exists while `bytes` are borrowed. Its pages read the
+    // same afterwards, and so do those that were replaced by zeros.
+    let _stay_resident = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
+}
+
 /// A mapping that [`answer_bus_error`] knows while it exists.
 #[derive(Debug)]
 struct Mapping {
@@ -69,8 +87,9 @@ impl AsRef<[u8]> for Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
+        let mut free = FREE.lock();
         self.region.len.store(0, Ordering::Release);
-        FREE.lock().free.push(self.region);
+        free.free.push(self.region);
     }
 }
 
@@ -116,7 +135,6 @@ impl Region {
             let _first = before.map_or(&FIRST, |last| &last.next).set(region);
             region
         });
-        drop(free);
         let page_bytes = ANSWERED
             .get()
             .and_then(Option::as_ref)
@@ -213,6 +231,29 @@ fn replace_page(page: usize, bytes: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Resident size of the mapping that begins at `bytes`, KiB.
+    fn resident(bytes: &[u8]) -> u64 {
+        let all = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let start = format!("{:x}-", bytes.as_ptr().addr());
+        let mut lines = all.lines().skip_while(|line| !line.starts_with(&start));
+        let size = lines.find_map(|line| line.strip_prefix("Rss:")).unwrap();
+        size.trim_end_matches("kB").trim().parse().unwrap()
+    }
+
+    #[test]
+    fn released_pages_read_the_same() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("file");
+        let content = vec![7; 1024 * 1024];
+        std::fs::write(&path, &content).unwrap();
+        let mapped = map(&File::open(&path).unwrap(), content.len()).unwrap();
+        assert!(mapped == content && resident(&mapped) > 0);
+        release_pages(&mapped[5000..]);
+        assert_eq!(resident(&mapped), 0);
+        release_pages(&content);
+        assert!(mapped == content && content.iter().all(|b| *b == 7));
+    }
 
     #[test]
     fn a_file_cut_short_reads_as_zeros() {

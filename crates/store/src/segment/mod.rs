@@ -15,6 +15,7 @@ pub(crate) mod map;
 pub(crate) mod pool;
 pub(crate) mod postings;
 mod ranks;
+mod resident;
 mod table;
 pub(crate) mod write;
 
@@ -30,6 +31,7 @@ use gathered::Gathered;
 use heads::Head;
 use index::SegmentIndex;
 use postings::Postings;
+use resident::Resident;
 
 /// First bytes of a segment file.
 pub(crate) const MAGIC: [u8; 8] = *b"NJSEGM01";
@@ -70,6 +72,7 @@ pub(crate) struct Segment {
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     /// Subjects collected while the segment grows.
     pub(crate) gathered: Arc<Gathered>,
+    pub(crate) resident: Resident,
 }
 
 /// Names one file of a segment.
@@ -115,6 +118,7 @@ impl Segment {
             sealed: false,
             file: None,
             gathered: Arc::default(),
+            resident: Resident::default(),
         }
     }
 
@@ -133,6 +137,7 @@ impl Segment {
             sealed: true,
             file: None,
             gathered: Arc::default(),
+            resident: Resident::default(),
         }
     }
 
@@ -190,8 +195,19 @@ impl Segment {
         };
         let expected = Seq(self.base.0 + slot as u64);
         match self.data.from(at).and_then(Message::check) {
-            Some(message) if message.seq() == expected => Ok(Some(message)),
+            Some(message) if message.seq() == expected => {
+                self.note_read(slot, message.view().stride());
+                Ok(Some(message))
+            }
             _ => Err(()),
+        }
+    }
+
+    /// Counts the record of `bytes` in `slot` as read, and releases the resident pages when many are.
+    fn note_read(&self, slot: usize, bytes: usize) {
+        if self.resident.count(bytes, slot + 1 == self.slots) {
+            self.data.release_pages();
+            self.index.iter().for_each(|index| index.release_pages());
         }
     }
 

@@ -64,7 +64,7 @@ impl RemoteSubs {
 
 /// A lane into each account that messages of another server came for.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes(HashMap<Box<[u8]>, Lane>);
+pub(crate) struct Lanes(foldhash::HashMap<Box<[u8]>, Lane>);
 
 impl Lanes {
     /// The lane into the account that the other server calls `name`, which `find` looks up the first time.

@@ -5,6 +5,7 @@ use natterjack_jetstream::{Command, Incoming};
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_raft::member::ServerId;
 
+use crate::pace;
 use crate::site::Letter;
 use crate::streams::{Kind, Spec, consumer};
 use crate::time::{chance, ms, now, pass, random, us, within};
@@ -65,7 +66,8 @@ pub(crate) async fn publisher(
         };
         let told = world.checks().messages.lock().acknowledged(spec.group, seq, &id);
         world.checks().hold(told);
-        pass(us(random(20_000))).await;
+        let pause = pace::pause(&world.lull().lock());
+        pass(pause).await;
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use natterjack_raft::member::ServerId;
 
+use crate::pace::Pace;
 use crate::time::{chance, ms, now, pass, random};
 use crate::world::{SERVERS, World};
 
@@ -74,7 +75,7 @@ struct Wrong {
 }
 
 /// Lets things fail for `time`.
-pub(crate) async fn fail(world: &World, time: Duration) {
+pub(crate) async fn fail(world: &World, time: Duration, pace: Pace) {
     let kinds: Vec<Fault> = ALL.into_iter().filter(|_| chance(50)).collect();
     let mut kinds = if kinds.is_empty() { ALL.to_vec() } else { kinds };
     if has_absences() {
@@ -83,7 +84,9 @@ pub(crate) async fn fail(world: &World, time: Duration) {
     world.checks().note(format_args!("faults: {kinds:?}"));
     let (mut wrong, end) = (Wrong::default(), now() + time);
     while now() < end && !world.checks().is_broken() {
-        pass(ms(100 + random(900))).await;
+        let wait = ms(100 + random(900));
+        *world.lull().lock() = pace.lull(wait);
+        pass(wait).await;
         if chance(35) {
             heal(world, &mut wrong).await;
         } else {

@@ -6,9 +6,10 @@ mod checks;
 mod clients;
 mod disk;
 mod faults;
-mod keeper;
 pub mod mutants;
 mod network;
+mod pace;
+mod reconciler;
 mod run;
 mod site;
 mod streams;
@@ -16,4 +17,5 @@ mod time;
 mod world;
 
 pub use faults::allow_absences;
-pub use run::{Report, catch_panics, run};
+pub use pace::Pace;
+pub use run::{Report, catch_panics, run, run_at};

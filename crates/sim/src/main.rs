@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use natterjack_sim::mutants::{self, MUTANTS, Mutant};
-use natterjack_sim::{Report, allow_absences, catch_panics, run};
+use natterjack_sim::{Pace, Report, allow_absences, catch_panics, run_at};
 use parking_lot::Mutex;
 
 /// Clusters in virtual time, with faults by seed
 #[derive(Debug, Parser)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 struct Arguments {
     /// Seeds to run: 200 if not given, or as many as each mistake may take
     #[arg(long)]
@@ -29,6 +30,9 @@ struct Arguments {
     /// Have servers stay away for seconds, too
     #[arg(long)]
     absences: bool,
+    /// Have publishers send fast all the time in every seed, not only around faults
+    #[arg(long)]
+    steady: bool,
     /// Write what happens in a seed, step by step
     #[arg(long)]
     trace: bool,
@@ -41,6 +45,13 @@ struct Arguments {
     /// Make these mistakes on purpose, one at a time; `all` makes each that seeds have shown, and every one must be noticed
     #[arg(long, value_delimiter = ',')]
     mutant: Vec<String>,
+}
+
+impl Arguments {
+    fn run(&self, seed: u64, is_traced: bool) -> Report {
+        let pace = if self.steady { Pace::Steady } else { Pace::of(seed) };
+        run_at(seed, pace, is_traced)
+    }
 }
 
 /// Seeds that are run when nobody says how many.
@@ -66,7 +77,7 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
             if n >= seeds {
                 break;
             }
-            let report = run(arguments.from + n, false);
+            let report = arguments.run(arguments.from + n, false);
             done.fetch_add(1, Ordering::Relaxed);
             if let Some(broken) = &report.broken {
                 if !is_quiet {
@@ -87,8 +98,8 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
     (done.into_inner(), failed)
 }
 
-fn one(seed: u64, is_traced: bool) -> bool {
-    let report = run(seed, is_traced);
+fn one(arguments: &Arguments, seed: u64) -> bool {
+    let report = arguments.run(seed, arguments.trace);
     for line in &report.trace {
         say(format_args!("{line}"));
     }
@@ -152,7 +163,7 @@ fn main() -> ExitCode {
     let is_good = if !arguments.mutant.is_empty() {
         make_mistakes(&arguments)
     } else if let Some(seed) = arguments.seed {
-        one(seed, arguments.trace)
+        one(&arguments, seed)
     } else {
         let (ran, failed) = run_all(&arguments, None, false);
         say(format_args!(

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::checks::Checks;
 use crate::clients::{cleaner, create, publisher, subscriber};
 use crate::faults::{fail, is_whole};
+use crate::pace::Pace;
 use crate::streams::{Kind, Spec};
 use crate::time::{chance, ms, now, random, spawn};
 use crate::world::{SERVERS, World};
@@ -61,13 +62,19 @@ fn take_panic() -> Option<String> {
     PANICS.with(|panics| std::mem::take(&mut *panics.lock()).into_iter().next())
 }
 
-/// Runs a seed.
+/// Runs a seed at its own pace.
 #[must_use]
 pub fn run(seed: u64, keeps_trace: bool) -> Report {
+    run_at(seed, Pace::of(seed), keeps_trace)
+}
+
+/// Runs a seed at a given pace.
+#[must_use]
+pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     let checks = Arc::new(Checks::new(keeps_trace));
     let _earlier = take_panic();
     let mut runtime = SimRuntime::with_seed(seed);
-    let run = panic::AssertUnwindSafe(|| runtime.block_on(everything(Arc::clone(&checks))));
+    let run = panic::AssertUnwindSafe(|| runtime.block_on(everything(Arc::clone(&checks), pace)));
     let ended = panic::catch_unwind(run);
     let panicked = take_panic();
     drop(runtime);
@@ -102,13 +109,13 @@ fn choose() -> Vec<Spec> {
     specs
 }
 
-async fn everything(checks: Arc<Checks>) {
+async fn everything(checks: Arc<Checks>, pace: Pace) {
     let world = World::new(choose(), &checks);
-    live(&world).await;
+    live(&world, pace).await;
     world.end();
 }
 
-async fn live(world: &World) {
+async fn live(world: &World, pace: Pace) {
     let checks = world.checks();
     for spec in world.streams() {
         checks.note(format_args!("group {}: {:?}", spec.group, spec.kind));
@@ -135,7 +142,7 @@ async fn live(world: &World) {
             spawn(cleaner(world.clone(), *spec, asks(&is_published)));
         }
     }
-    fail(world, FAULTS).await;
+    fail(world, FAULTS, pace).await;
     heal(world, &is_published).await;
     is_over.store(true, Ordering::Relaxed);
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,8 +16,8 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::checks::Checks;
 use crate::disk::ServerDisk;
-use crate::keeper;
 use crate::network::{Network, Wire};
+use crate::reconciler::reconcile;
 use crate::site::{Letter, Site};
 use crate::streams::Spec;
 use crate::time::{ms, now, pass, random, spawn};
@@ -64,6 +65,8 @@ struct Shared {
     streams: Vec<Spec>,
     placed: Mutex<BTreeMap<u64, Placed>>,
     clients: Mutex<BTreeMap<String, Client>>,
+    /// The time in which publishers are slow.
+    lull: Mutex<Range<Duration>>,
 }
 
 /// Everything there is. Clones share it.
@@ -98,6 +101,7 @@ impl World {
             streams,
             placed,
             clients: Mutex::default(),
+            lull: Mutex::default(),
         }))
     }
 
@@ -115,6 +119,10 @@ impl World {
 
     pub(crate) fn streams(&self) -> &[Spec] {
         &self.0.streams
+    }
+
+    pub(crate) fn lull(&self) -> &Mutex<Range<Duration>> {
+        &self.0.lull
     }
 
     /// Servers that are to have the stream of `group`.
@@ -249,7 +257,7 @@ impl World {
         }
         for spec in &self.0.streams {
             spawn(self.clone().schedule(id, spec.group));
-            spawn(keeper::keep(self.clone(), id, spec.group));
+            spawn(reconcile(self.clone(), id, spec.group));
         }
     }
 

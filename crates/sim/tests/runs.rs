@@ -1,6 +1,6 @@
 //! Runs of a few seeds. `cargo xtask sim` runs many, with optimisation.
 
-use natterjack_sim::run;
+use natterjack_sim::{Pace, run, run_at};
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
@@ -11,11 +11,17 @@ fn the_same_seed_gives_the_same_trace() {
     assert_ne!(one.fingerprint, other.fingerprint);
 }
 
+/// A server lost the oldest file of its journal, with the only vote of a member, and did not notice.
+#[test]
+fn a_lost_oldest_journal_file_is_noticed() {
+    assert_eq!(run(60, false).broken, None);
+}
+
 /// A server whose journal had failed a sync started its members anew, and they told the leader that they had entries which
 /// were in memory only. With the leader gone, acknowledged messages were gone too.
 #[test]
 fn members_take_no_part_after_a_failed_sync() {
     for seed in [41, 62] {
-        assert_eq!(run(seed, false).broken, None, "seed {seed}");
+        assert_eq!(run_at(seed, Pace::Steady, false).broken, None, "seed {seed}");
     }
 }

@@ -25,7 +25,7 @@ enum Job {
 }
 
 /// Looks after one server's replica of a stream for as long as the server runs.
-pub(crate) async fn keep(world: World, me: ServerId, group: u64) {
+pub(crate) async fn reconcile(world: World, me: ServerId, group: u64) {
     let incarnation = world.incarnation(me);
     loop {
         pass(ms(200 + random(100))).await;

@@ -21,22 +21,25 @@ const STEPS: &[(&str, Step)] = &[
     ("cluster-test", |workspace| {
         cluster::test(workspace, &cluster::Arguments::default())
     }),
-    ("clients and sim", clients_and_sim),
-    ("conformance", |workspace| {
-        conformance::run(workspace, &conformance::Arguments::default())
-    }),
+    ("conformance, clients and sim", conformance_clients_and_sim),
 ];
 
-/// Runs the simulation on the processor time that the clients leave: they wait for their servers most of the time.
-fn clients_and_sim(workspace: &Workspace) -> Result<Outcome> {
+/// Builds the clients and runs the simulation on the processor time that conformance and the clients leave: they wait for their
+/// servers most of the time.
+fn conformance_clients_and_sim(workspace: &Workspace) -> Result<Outcome> {
     let mut seeds = sim::in_background(workspace)?;
+    let clients = clients::Preparation::start(workspace, &clients::Arguments::default())?;
     let seeds = std::thread::spawn(move || cargo::counted(&mut seeds));
-    let clients = clients::run(workspace, &clients::Arguments::default());
+    let conformance = conformance::run(workspace, &conformance::Arguments::default());
+    let clients = clients.run();
     let seeds = seeds
         .join()
         .map_err(|_| anyhow!("the thread of the simulation panicked"))?;
-    let mut sum = clients?;
-    sum.add(&seeds?);
+    let mut sum = Outcome::default();
+    for outcome in [conformance?, clients?, seeds?] {
+        sum.add(&outcome);
+        sum.skipped = sum.skipped.or(outcome.skipped);
+    }
     Ok(sum)
 }
 

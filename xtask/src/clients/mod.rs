@@ -9,9 +9,10 @@ mod upstream_python;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::cargo;
 use crate::child;
@@ -20,6 +21,9 @@ use crate::outcome::Outcome;
 use crate::report::say;
 use crate::venv;
 use crate::workspace::Workspace;
+
+/// Niceness of the thread that prepares languages.
+const LOWEST_PRIORITY: i32 = 19;
 
 /// Programs to run, and their surroundings.
 #[derive(Debug, Default, clap::Args)]
@@ -40,30 +44,88 @@ struct Program {
     again: Option<Again>,
 }
 
-type Again = Box<dyn Fn(&[String]) -> Command>;
+type Again = Box<dyn Fn(&[String]) -> Command + Send>;
 
 /// The programs of one language, or what is missing on this machine.
 type Prepared = Result<Vec<Program>, String>;
 
 /// Runs every program of every language there is a runtime for, and counts.
 pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<Outcome> {
-    let mut sum = Outcome::default();
-    let mut missing = Vec::new();
-    for (language, prepare) in languages::ALL {
-        if !is_wanted(workspace, language, arguments)? {
-            continue;
+    Preparation::start(workspace, arguments)?.run()
+}
+
+/// Languages that a thread installs and builds one after the other, on the processor time that running programs leave: these
+/// wait for their servers most of the time.
+pub(crate) struct Preparation {
+    languages: Receiver<(&'static str, Result<Prepared>)>,
+    /// Number of languages to come.
+    count: usize,
+    /// Variables that name the servers to the programs.
+    servers: Vec<(&'static str, PathBuf)>,
+    filter: Option<String>,
+}
+
+impl Preparation {
+    /// Builds the server, and starts the thread.
+    pub(crate) fn start(workspace: &Workspace, arguments: &Arguments) -> Result<Self> {
+        let theirs = venv::nats_server(workspace)?;
+        let server = match (&theirs, arguments.nats_server) {
+            (Ok(theirs), true) => theirs.clone(),
+            (Err(why), true) => anyhow::bail!("no nats-server: {why}"),
+            (_, false) => cargo::server(workspace)?,
+        };
+        let mut servers = vec![("NATTERJACK_SERVER", server)];
+        servers.extend(theirs.ok().map(|path| ("NATS_PEER", path)));
+        let mut wanted = Vec::new();
+        for (language, prepare) in languages::ALL {
+            if is_wanted(workspace, language, arguments)? {
+                wanted.push((*language, *prepare));
+            }
         }
-        match prepare(workspace)? {
-            Ok(programs) => run_all(workspace, programs, arguments, &mut sum)?,
-            Err(why) => missing.push(format!("{language}: {why}")),
+        let (count, workspace) = (wanted.len(), workspace.clone());
+        let (sender, languages) = sync_channel(count);
+        std::thread::spawn(move || {
+            // Linux lowers the priority of this thread alone, and of the programs that it starts.
+            let _as_before = rustix::process::nice(LOWEST_PRIORITY);
+            let mut prepared = wanted
+                .into_iter()
+                .map(|(name, prepare)| (name, prepare(&workspace)));
+            let _nobody_waits = prepared.try_for_each(|language| sender.send(language).ok());
+        });
+        Ok(Self {
+            languages,
+            count,
+            servers,
+            filter: arguments.filter.clone(),
+        })
+    }
+
+    /// Runs the programs of each language when it is ready, and counts.
+    pub(crate) fn run(self) -> Result<Outcome> {
+        let mut sum = Outcome::default();
+        let mut missing = Vec::new();
+        let is_wanted = |program: &Program| self.filter.as_ref().is_none_or(|f| program.name.contains(f));
+        for _ in 0..self.count {
+            let (language, prepared) = self
+                .languages
+                .recv()
+                .context("the preparation of clients panicked")?;
+            match prepared? {
+                Ok(programs) => {
+                    for mut program in programs.into_iter().filter(is_wanted) {
+                        sum.add(&run_one(&mut program, &self.servers)?);
+                    }
+                }
+                Err(why) => missing.push(format!("{language}: {why}")),
+            }
         }
+        if !missing.is_empty() {
+            let lone = Outcome::skipped(missing.join("; "));
+            sum.add(&lone);
+            sum.skipped = lone.skipped;
+        }
+        Ok(sum)
     }
-    if !missing.is_empty() {
-        let lone = Outcome::skipped(missing.join("; "));
-        sum.add(&lone);
-        sum.skipped = lone.skipped;
-    }
-    Ok(sum)
 }
 
 /// Whether the filter leaves any program of this language, so that nothing is installed for the others.
@@ -75,45 +137,18 @@ fn is_wanted(workspace: &Workspace, language: &str, arguments: &Arguments) -> Re
     Ok(names.any(|name| format!("{language}/{name}").contains(filter)))
 }
 
-fn run_all(
-    workspace: &Workspace,
-    programs: Vec<Program>,
-    arguments: &Arguments,
-    sum: &mut Outcome,
-) -> Result<()> {
-    let theirs = venv::nats_server(workspace)?;
-    let server = match (&theirs, arguments.nats_server) {
-        (Ok(theirs), true) => theirs.clone(),
-        (Err(why), true) => anyhow::bail!("no nats-server: {why}"),
-        (_, false) => cargo::server(workspace)?,
-    };
-    for mut program in programs {
-        if arguments
-            .filter
-            .as_ref()
-            .is_some_and(|f| !program.name.contains(f))
-        {
-            continue;
-        }
-        let mut servers = vec![("NATTERJACK_SERVER", server.as_path())];
-        servers.extend(theirs.as_deref().ok().map(|path| ("NATS_PEER", path)));
-        sum.add(&run_one(&mut program, &servers)?);
-    }
-    Ok(())
-}
-
 /// Runs a program, and once more what failed in it: the clients have waits of their own that a busy machine can
 /// outlast. What passed only then is noted all the same.
-fn run_one(program: &mut Program, servers: &[(&str, &Path)]) -> Result<Outcome> {
+fn run_one(program: &mut Program, servers: &[(&str, PathBuf)]) -> Result<Outcome> {
     say(format_args!("clients {}", program.name));
     let begin = Instant::now();
-    program.command.envs(servers.iter().copied());
+    program.command.envs(servers.iter().cloned());
     let (mut outcome, failed) = counted(&mut program.command)?;
     if !outcome.is_success() {
         say(format_args!("again: {} {}", program.name, failed.join(" ")));
         let mut second = match &program.again {
             Some(again) if !failed.is_empty() => {
-                let (mut alone, _) = counted(again(&failed).envs(servers.iter().copied()))?;
+                let (mut alone, _) = counted(again(&failed).envs(servers.iter().cloned()))?;
                 alone.passed += outcome.passed;
                 alone
             }

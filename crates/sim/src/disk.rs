@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use natterjack_raft::member::{Done, Extent, JournalLog, LogStorage, Position, Record, ServerId, Vote};
 use natterjack_store::disk::sim::{Crash, Faults, SimDisk, Stale};
-use natterjack_store::{Disk, GroupId, LogIndex, MsgStore, Store, StoreOptions, StreamOptions};
+use natterjack_store::{Disk, GroupId, Health, LogIndex, MsgStore, Store, StoreOptions, StreamOptions};
 use parking_lot::Mutex;
 
 use crate::checks::Checks;
@@ -40,6 +40,8 @@ struct State {
     /// Something waits to be written; whether it is being written.
     waits: bool,
     is_writing: bool,
+    /// Whether the disk has lost or changed anything that was synced. A power cut alone does not, and no store may say so.
+    is_harmed: bool,
     /// Votes in files of their own, by group: the mistake that the one queue is there to prevent.
     votes: BTreeMap<u64, Vote>,
     /// Numbers that the store gave its replicas, by group. The server's own list of them is not simulated.
@@ -82,6 +84,7 @@ impl ServerDisk {
             takes: None,
             waits: false,
             is_writing: false,
+            is_harmed: false,
             votes: BTreeMap::new(),
             replicas: BTreeMap::new(),
             next: 1,
@@ -135,6 +138,14 @@ impl ServerDisk {
                 store.create_member_stream(local, &options)?
             }
         };
+        if let Health::Damaged(reports) = store.health() {
+            let found = format!("{}/{group} finds {reports:?}", self.me);
+            if self.state.lock().is_harmed {
+                self.checks.note(format_args!("{found}"));
+            } else {
+                self.checks.hold(Err(format!("{found} on a disk without damage")));
+            }
+        }
         let log = JournalLog::open(log)?;
         let storage = Arc::new(Written {
             group,
@@ -209,6 +220,7 @@ impl ServerDisk {
 
     /// Lets one of the next reads give older content.
     pub(crate) fn read_stale(&self) {
+        self.state.lock().is_harmed = true;
         let stale = Stale {
             read: usize::try_from(1 + random(30)).unwrap_or(1),
             block: usize::try_from(random(4)).unwrap_or(0),
@@ -236,6 +248,7 @@ impl ServerDisk {
 
     /// Damages one file while the power is off: flips a bit of it, or removes it. Gives which.
     pub(crate) fn damage(&self) -> String {
+        self.state.lock().is_harmed = true;
         let disk = self.state.lock().disk.clone();
         let files: Vec<(PathBuf, usize)> = disk.files().into_iter().filter(|(_, len)| *len > 0).collect();
         if files.is_empty() {

@@ -17,6 +17,13 @@ fn a_lost_oldest_journal_file_is_noticed() {
     assert_eq!(run(60, false).broken, None);
 }
 
+/// After a power cut a replica took messages from segments that no checkpoint named, and then removed a rewritten segment
+/// with those files.
+#[test]
+fn power_cuts_alone_damage_no_replica() {
+    assert_eq!(run(211, false).broken, None);
+}
+
 /// A server whose journal had failed a sync started its members anew, and they told the leader that they had entries which
 /// were in memory only. With the leader gone, acknowledged messages were gone too.
 #[test]

@@ -158,6 +158,37 @@ fn damage(path: &Path, fate: Fate) {
     }
 }
 
+/// After a loss in the journal, files that no checkpoint names stay until the next one. A rewritten segment took the name of
+/// one of them, and was removed with it.
+#[test]
+fn a_rewritten_segment_is_not_removed_with_leftovers() {
+    let folder = killed();
+    let first = &files(folder.path(), &[".dat"])[0];
+    let leftover = first.to_string_lossy().replace("-0000.dat", "-0001.dat");
+    fs::copy(first, leftover).unwrap();
+    for path in files(folder.path(), &["J-"]) {
+        damage(&path, Fate::Missing);
+    }
+    let store = open(folder.path()).unwrap();
+    let (mut group, mut log) = store.open_stream(STREAM, &stream_options()).unwrap();
+    group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+    for seq in 1..=3 {
+        log.remove(Seq(seq), false, &mut Unheard);
+    }
+    for round in 0..3 {
+        for step in 0..3 {
+            log.upkeep((1 << 42) + round * 3 + step);
+            store.flush();
+        }
+        log.checkpoint(group.last_index(), b"owner".as_slice().into());
+        store.flush();
+    }
+    store.shutdown();
+    drop((group, log, store));
+    let (there, lost, _) = look(folder.path()).unwrap();
+    assert_eq!((there, lost), (MESSAGES - 3, 0));
+}
+
 #[test]
 fn a_damaged_file_costs_no_message_that_is_elsewhere() {
     let whole = killed();

@@ -20,7 +20,7 @@ use crate::record::ALIGN;
 use crate::segment::blocks::Blocks;
 use crate::segment::data::Data;
 use crate::segment::write::{self, Appended, NewRecords, Sealed, Target};
-use crate::segment::{Offsets, RECORDS_AT, Segment, SegmentId, data_name};
+use crate::segment::{Offsets, RECORDS_AT, Segment, SegmentId, data_name, index_name};
 use crate::worker::Outcome;
 
 /// Delay before a failed write is repeated, nanoseconds.
@@ -231,15 +231,17 @@ impl StreamLog {
     /// Chooses a generation whose file names are not among those still to be removed. Truncation makes a base come
     /// again.
     fn avoid_garbage(&mut self, base: Seq) {
-        let taken = |generation| {
-            let path = self.dir.join(data_name(SegmentId { base, generation }));
-            self.jobs.garbage.contains(&path)
-        };
         let mut generation = self.generation;
-        while taken(generation) {
+        while self.is_garbage(SegmentId { base, generation }) {
             generation += 2;
         }
         self.generation = generation;
+    }
+
+    /// Whether a file of this segment is removed after the next checkpoint.
+    pub(super) fn is_garbage(&self, id: SegmentId) -> bool {
+        let paths = [data_name(id), index_name(id)].map(|name| self.dir.join(name));
+        paths.iter().any(|path| self.jobs.garbage.contains(path))
     }
 
     pub(super) fn drop_empty_segments(&mut self) {

@@ -169,7 +169,8 @@ impl StreamLog {
         let mut entries = journal.entries;
         entries.retain(|entry| entry.index > checkpoint.applied);
         if is_healed {
-            entries = log.fill_gaps(entries, &checkpoint, journal.is_cut)?;
+            // A replica gets later messages from its log or its leader, never from segments.
+            entries = log.fill_gaps(entries, &checkpoint, journal.is_cut && !journal.is_member)?;
         }
         log.replay_end = entries.last().map_or(checkpoint.applied, |e| e.index);
         Ok(Opened {

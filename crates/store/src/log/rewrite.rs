@@ -24,6 +24,14 @@ pub(super) struct Rewriting {
     outcome: Outcome<io::Result<Sealed>>,
 }
 
+/// Name of the segment that takes the place of `old`.
+const fn rewritten(old: SegmentId) -> SegmentId {
+    SegmentId {
+        base: old.base,
+        generation: old.generation + 1,
+    }
+}
+
 impl StreamLog {
     /// Seals the last segment early if it is sparse and space is short: only sealed ones are rewritten.
     pub(super) fn end_sparse_last(&mut self) {
@@ -52,6 +60,8 @@ impl StreamLog {
                 && s.end() <= self.tail_base
                 && (sparse || (sealing && !s.data.is_sealed()) || scattered())
                 && self.jobs.sealing.iter().all(|j| j.0.base != s.base)
+                // An interrupted rewrite may have left that name, and the next checkpoint would remove the new file.
+                && !self.is_garbage(rewritten(s.id()))
         };
         let Some(segment) = self.segments.iter().find(wanted) else {
             return;
@@ -66,10 +76,7 @@ impl StreamLog {
             .collect();
         let (data, deleted) = (segment.data.clone(), segment.deleted.clone());
         let old = segment.id();
-        let new = SegmentId {
-            base: old.base,
-            generation: old.generation + 1,
-        };
+        let new = rewritten(old);
         let target = self.target(new);
         let memory = self.storage == Storage::Memory;
         let outcome = self.worker.submit(move || {

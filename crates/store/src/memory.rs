@@ -9,7 +9,7 @@ use crate::subjects::BlockCache;
 /// A stream may use at most this part of the budget,
 const STREAM_SHARE: usize = 8;
 /// and at most this much, bytes, since more would not make it faster.
-const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Size below which a subject table stays in memory while few streams share the budget, bytes.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
 /// The same for any number of streams, bytes.

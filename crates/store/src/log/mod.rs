@@ -91,9 +91,6 @@ const REPLAY_BYTES_MAX: u64 = 2 * DRAIN_BYTES;
 const DRAIN_IDLE_NS: i64 = 1_000_000_000;
 /// Bytes after which a checkpoint is due. Keeps the journal to a few files, which are reused soon.
 const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
-/// Multiple of the subject table's size after which a checkpoint is due. Checkpoints write that table, so this bounds
-/// their share of all writes.
-const CHECKPOINT_TABLES: u64 = 4;
 /// Age of changes at which a checkpoint is due, nanoseconds.
 const CHECKPOINT_AGE_NS: i64 = 60_000_000_000;
 /// Time between verifications of all stored messages, nanoseconds.
@@ -104,6 +101,8 @@ const COMPACT_SHARE: u64 = 2;
 const COMPACT_BYTES_MIN: u64 = 1024 * 1024;
 
 const _: () = assert!(DRAIN_BYTES < SEGMENT_BYTES && SEGMENT_BYTES < CHECKPOINT_BYTES);
+// Checkpoints write the subject table, which so stays a quarter of all writes at most.
+const _: () = assert!(4 * crate::memory::STREAM_BYTES_MAX as u64 <= CHECKPOINT_BYTES);
 const _: () = assert!(SEGMENT_BYTES < u32::MAX as u64);
 
 /// One stream's store.

@@ -776,11 +776,14 @@ fn checkpoints_write_little_compared_to_appends() {
     let mut plain = Plain::new();
     assert_eq!(plain.until_checkpoint(), 32);
     plain.append(150_000, 64, true);
-    let came = plain.until_checkpoint();
+    plain.store.flush();
+    let files = std::fs::read_dir(plain.folder.path().join("streams/00000001")).unwrap();
+    let mut files = files.map(|entry| entry.unwrap().path());
     assert!(
-        (34..60).contains(&came),
-        "with a table of some 10 MB after {came} MiB"
+        files.any(|path| path.extension().is_some_and(|ending| ending == "run")),
+        "a table of some 10 MB is written once, not with each checkpoint"
     );
+    assert_eq!(plain.until_checkpoint(), 32);
     plain.store.shutdown();
 }
 

@@ -1,8 +1,6 @@
 //! Schedules a stream's background work. Idle streams cost nothing.
 
-use super::{
-    CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, CHECKPOINT_TABLES, DRAIN_BYTES, DRAIN_IDLE_NS, Storage, StreamLog,
-};
+use super::{CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, DRAIN_BYTES, DRAIN_IDLE_NS, Storage, StreamLog};
 use crate::ids::LogIndex;
 use crate::traits::Upkeep;
 
@@ -43,8 +41,7 @@ impl StreamLog {
         let old = self
             .dirty_since_ns
             .is_some_and(|since| now_ns.saturating_sub(since) > CHECKPOINT_AGE_NS);
-        let table = self.subjects.table_bytes() as u64;
-        let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES.max(CHECKPOINT_TABLES * table);
+        let large = self.bytes_since_checkpoint > CHECKPOINT_BYTES;
         Upkeep {
             wants_checkpoint: (pinned || old || large || stuck || self.wants_erasure())
                 && !holds_back

@@ -1,38 +1,12 @@
 //! Names of keys whose features are not here yet, so that a misspelt one is still an error. Names only.
 
-use natterjack_conf::{Kind, Value};
+use natterjack_conf::Value;
 
-use crate::table::asks;
+use crate::table::{asks, cluster};
 use crate::walk::Findings;
 
-pub(crate) const CLUSTER: &[&str] = &[
-    "name",
-    "listen",
-    "host",
-    "net",
-    "port",
-    "raft",
-    "authorization",
-    "routes",
-    "tls",
-    "cluster_advertise",
-    "advertise",
-    "no_advertise",
-    "connect_retries",
-    "connect_backoff",
-    "permissions",
-    "pool_size",
-    "accounts",
-    "compression",
-    "ping_interval",
-    "ping_max",
-    "write_deadline",
-    "write_timeout",
-];
-const ANY: &[&str] = &[];
-
-/// A feature to come: its name, and its top-level keys with the keys they may hold (none listed: not looked into).
-type Feature = (&'static str, &'static [(&'static str, &'static [&'static str])]);
+/// A feature to come: its name, and its top-level keys.
+type Feature = (&'static str, &'static [&'static str]);
 
 /// Keys that [`crate::Settings`] have a place for, and [`crate::Options`] have not.
 pub(crate) const READ_APART: &str = "";
@@ -42,55 +16,54 @@ pub(crate) const FEATURES: &[Feature] = &[
     (
         READ_APART,
         &[
-            ("tls", ANY),
-            ("https", ANY),
-            ("https_port", ANY),
-            ("allow_non_tls", ANY),
-            ("ocsp", ANY),
-            ("ocsp_cache", ANY),
-            ("cluster", CLUSTER),
-            ("gateway", ANY),
-            ("leafnodes", ANY),
-            ("leaf", ANY),
-            ("proxies", ANY),
-            ("websocket", ANY),
-            ("ws", ANY),
-            ("mqtt", ANY),
-            ("default_sentinel", ANY),
-            ("trusted", ANY),
-            ("trusted_keys", ANY),
-            ("operator", ANY),
-            ("operators", ANY),
-            ("root", ANY),
-            ("roots", ANY),
-            ("root_operator", ANY),
-            ("root_operators", ANY),
-            ("resolver", ANY),
-            ("account_resolver", ANY),
-            ("accounts_resolver", ANY),
-            ("resolver_preload", ANY),
-            ("resolver_pinned_accounts", ANY),
-            ("resolver_tls", ANY),
-            ("log_format", ANY),
-            ("http_console", ANY),
-            ("http_console_messages", ANY),
+            "tls",
+            "https",
+            "https_port",
+            "allow_non_tls",
+            "ocsp",
+            "ocsp_cache",
+            "cluster",
+            "gateway",
+            "leafnodes",
+            "leaf",
+            "proxies",
+            "websocket",
+            "ws",
+            "mqtt",
+            "default_sentinel",
+            "trusted",
+            "trusted_keys",
+            "operator",
+            "operators",
+            "root",
+            "roots",
+            "root_operator",
+            "root_operators",
+            "resolver",
+            "account_resolver",
+            "accounts_resolver",
+            "resolver_preload",
+            "resolver_pinned_accounts",
+            "resolver_tls",
+            "log_format",
+            "http_console",
+            "http_console_messages",
         ],
     ),
-    ("System log", &[("syslog", ANY), ("remote_syslog", ANY)]),
-    ("Profiling", &[("prof_port", ANY), ("prof_block_rate", ANY)]),
+    ("System log", &["syslog", "remote_syslog"]),
+    ("Profiling", &["prof_port", "prof_block_rate"]),
 ];
 
 /// Sets `key` aside if its feature is to come; `false` if no such key exists. Switches that are off ask for nothing.
 pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool {
-    let mut keys = FEATURES.iter().flat_map(|(_, keys)| *keys);
-    let Some((_, inner)) = keys.find(|(name, _)| *name == key) else {
+    if !FEATURES.iter().any(|(_, keys)| keys.contains(&key)) {
         return false;
-    };
-    if let (Kind::Map(map), false) = (&value.kind, inner.is_empty()) {
-        for (name, value) in map {
-            let known = inner.contains(&name.to_lowercase().as_str());
-            if !known {
-                findings.unknown(name, value);
+    }
+    // Checked here, not where the block is read, to report errors in the order of the top-level keys.
+    if let ("cluster", Some(map)) = (key, value.as_map()) {
+        for (name, inner) in map {
+            if !cluster::BLOCK.has(name) {
+                findings.unknown(name, inner);
             }
         }
     }

@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use natterjack_auth::Permissions;
 use natterjack_conf::Value;
 
-use super::authorization::{self, permissions};
-use super::tls;
+use super::authorization;
 use crate::cluster::{Cluster, PING_INTERVAL_NS_MAX, RouteUrl};
-use crate::known;
 use crate::options::{Authorization, Secret};
-use crate::table::leafnodes::compression;
+use crate::table::cluster::BLOCK;
 use crate::tls::Tls;
-use crate::walk::{Findings, listen};
+use crate::walk::Findings;
 
 /// Reads a cluster block. `known` has refused the keys that no such block has.
 pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
@@ -27,13 +25,7 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
         ..Cluster::default()
     };
     for (name, inner) in map {
-        let key = name.to_lowercase();
-        let taken = address(&key, inner, &mut cluster, f)
-            || others(&key, inner, &mut cluster, f)
-            || connection(&key, inner, &mut cluster, f);
-        if !taken && known::CLUSTER.contains(&key.as_str()) {
-            f.not_yet(&format!("cluster.{key}"), inner);
-        }
+        BLOCK.read(name, inner, &mut cluster, f);
     }
     if cluster.auth_timeout_ns == 0 {
         cluster.auth_timeout_ns = cluster
@@ -44,86 +36,23 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
     Some(cluster)
 }
 
-fn address(key: &str, value: &Value, c: &mut Cluster, f: &mut Findings) -> bool {
-    match key {
-        "name" => match f.text(value) {
-            Some(name) if name.contains(' ') => f.error(value, "cluster name cannot contain spaces"),
-            name => c.name = name.unwrap_or_default(),
-        },
-        "listen" => f.address(value, &mut c.host, &mut c.port),
-        "raft" => match listen(value) {
-            Ok((host, port)) => (c.raft_host, c.raft_port) = (host, port),
-            Err(text) => f.error(value, text),
-        },
-        "host" | "net" => c.host = f.text(value).unwrap_or_default(),
-        "port" => {
-            c.port = f
-                .integer(value)
-                .and_then(|n| i32::try_from(n).ok())
-                .unwrap_or(i32::MAX)
-        }
-        "cluster_advertise" | "advertise" => c.advertise = f.text(value).unwrap_or_default(),
-        "no_advertise" => c.no_advertise = f.flag(value).unwrap_or(false),
-        _ => return false,
+/// Reads the time between pings, nanoseconds; warns of one above the limit for routes.
+pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Findings) -> u64 {
+    let interval = f.duration(key, value).filter(|ns| *ns > 0);
+    if interval.is_some_and(|ns| ns > PING_INTERVAL_NS_MAX) {
+        let text = "Cluster 'ping_interval' will reset to 30s which is the max for routes";
+        f.warnings.push(format!("{}: {text}", crate::walk::place(value)));
     }
-    true
+    interval.unwrap_or(PING_INTERVAL_NS_MAX).min(PING_INTERVAL_NS_MAX)
 }
 
-fn others(key: &str, value: &Value, c: &mut Cluster, f: &mut Findings) -> bool {
-    match key {
-        "routes" => c.routes = routes(value, f),
-        "authorization" => login(value, c, f),
-        "permissions" => {
-            if let Some(permissions) = permissions(value, f) {
-                permit(permissions, c);
-            }
-        }
-        "accounts" => c.accounts = f.texts("accounts", value),
-        "tls" => c.tls = tls::read(value, true, f),
-        "connect_retries" => {
-            c.connect_retries = f.count(value).and_then(|n| u32::try_from(n).ok()).unwrap_or(0)
-        }
-        "connect_backoff" => c.connect_backoff = f.flag(value).unwrap_or(false),
-        _ => return false,
-    }
-    true
-}
-
-fn connection(key: &str, value: &Value, c: &mut Cluster, f: &mut Findings) -> bool {
-    match key {
-        "pool_size" => match f.integer(value) {
-            Some(0) | None => {}
-            // A negative one asks for a single connection.
-            Some(n) => c.pool_size = usize::try_from(n).unwrap_or(0),
-        },
-        "compression" => c.compression = compression(value, "s2_fast", f),
-        "ping_interval" => {
-            let interval = f.duration(key, value).filter(|ns| *ns > 0);
-            if interval.is_some_and(|ns| ns > PING_INTERVAL_NS_MAX) {
-                let text = "Cluster 'ping_interval' will reset to 30s which is the max for routes";
-                f.warnings.push(format!("{}: {text}", crate::walk::place(value)));
-            }
-            c.ping_interval_ns = interval.unwrap_or(PING_INTERVAL_NS_MAX).min(PING_INTERVAL_NS_MAX);
-        }
-        "ping_max" => {
-            c.ping_max = f
-                .count(value)
-                .and_then(|n| u32::try_from(n).ok())
-                .filter(|n| *n > 0)
-        }
-        "write_deadline" => c.write_deadline_ns = f.duration(key, value).filter(|ns| *ns > 0),
-        "write_timeout" => write_timeout(value, f),
-        _ => return false,
-    }
-    true
-}
-
-fn permit(permissions: Permissions, c: &mut Cluster) {
+/// Sets the subjects that routes import and export.
+pub(crate) fn permit(permissions: Permissions, c: &mut Cluster) {
     (c.import, c.export) = (permissions.publish, permissions.subscribe);
 }
 
 /// One user for all servers, and how long they may take to say so.
-fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
+pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
     let login = one_login("Cluster", value, f);
     if let Some(permissions) = login.permissions {
         let text = "invalid use of field \"authorization\": setting \"permissions\" within cluster authorization block is deprecated";
@@ -165,7 +94,8 @@ pub(crate) fn one_login(of: &str, value: &Value, f: &mut Findings) -> Login {
     }
 }
 
-fn routes(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
+/// Reads the list of servers to connect to.
+pub(crate) fn routes(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
     if value.as_list().is_none() {
         f.mismatch(value, "[]interface {}");
         return Vec::new();

@@ -2,6 +2,7 @@
 //! description. The reader, the rules of a reload and the reference follow from these tables. Decides nothing by itself.
 
 pub(crate) mod access;
+pub(crate) mod cluster;
 pub(crate) mod gateways;
 pub(crate) mod jetstream;
 pub(crate) mod leafnodes;
@@ -94,6 +95,12 @@ pub(crate) struct Section<T: 'static> {
 }
 
 impl<T> Section<T> {
+    /// Whether `name` is one of the keys, in any case of letters.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        let name = name.to_lowercase();
+        self.keys.iter().any(|key| key.names.contains(&name.as_str()))
+    }
+
     /// Reads `value` if `name` is one of the keys, in any case of letters.
     pub(crate) fn read(&self, name: &str, value: &Value, into: &mut T, f: &mut Findings) -> bool {
         let name = name.to_lowercase();

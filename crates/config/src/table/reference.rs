@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use super::{
-    Reload, Section, access, gateways, jetstream, leafnodes, links, logins, mqtt, ocsp, operator,
+    Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, ocsp, operator,
     presentation, server, tls, websocket,
 };
-use crate::known::{CLUSTER, FEATURES, READ_APART};
+use crate::known::{FEATURES, READ_APART};
 
 const HEAD: &str = "\
 # Configuration
@@ -76,19 +76,6 @@ fn put_later<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
     Ok(())
 }
 
-/// The keys of a cluster, which `sections/cluster.rs` reads.
-fn put_cluster(page: &mut String) -> std::fmt::Result {
-    let keys: Vec<String> = CLUSTER.iter().map(|key| format!("`{key}`")).collect();
-    writeln!(
-        page,
-        "\n## cluster\n\n`cluster {{ … }}`\\\nConnects servers, so that clients of each reach those of all. \
-         With JetStream they keep streams together. A reload changes [most keys](cluster.md), but not the name or the ports. \
-         `raft` is the port, or host and port, on which servers with JetStream speak with each other: `port` unless \
-         said otherwise.\n\n{}",
-        keys.join(", ")
-    )
-}
-
 fn write_page(page: &mut String) -> std::fmt::Result {
     page.push_str(HEAD);
     server::SECTIONS
@@ -118,7 +105,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
     put(page, &jetstream::LIMITS)?;
     put(page, &jetstream::BATCH)?;
     put(page, &mqtt::BLOCK)?;
-    put_cluster(page)?;
+    put(page, &cluster::BLOCK)?;
     put(page, &gateways::BLOCK)?;
     put(page, &gateways::REMOTE)?;
     put(page, &leafnodes::BLOCK)?;
@@ -128,7 +115,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
          | feature | keys |\n| --- | --- |\n",
     );
     for (feature, keys) in FEATURES.iter().filter(|(feature, _)| *feature != READ_APART) {
-        let keys: Vec<String> = keys.iter().map(|(key, _)| format!("`{key}`")).collect();
+        let keys: Vec<String> = keys.iter().map(|key| format!("`{key}`")).collect();
         writeln!(page, "| {feature} | {} |", keys.join(", "))?;
     }
     put_later(page, &tls::BLOCK)?;

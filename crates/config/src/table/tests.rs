@@ -345,7 +345,7 @@ fn operator_mode_is_refused_in_nats_servers_words() {
 }
 
 #[test]
-fn keys_of_leaf_nodes_and_gateways_are_read() {
+fn keys_of_clusters_leaf_nodes_and_gateways_are_read() {
     fn check<T>(section: &Section<T>, place: &str) {
         let within = |entry: &str| settings(&place.replace('…', entry));
         let base = within("");
@@ -358,10 +358,14 @@ fn keys_of_leaf_nodes_and_gateways_are_read() {
             }
             for spelling in key.names {
                 let other = within(&format!("{spelling}: {}", key.example));
-                assert_eq!(other == base, key.about.starts_with("No effect"), "{spelling}");
+                // The cluster's public options keep this value, which the server ignores.
+                let is_kept = (section.title, name) == ("cluster", "write_deadline");
+                let is_dropped = key.about.starts_with("No effect") && !is_kept;
+                assert_eq!(other == base, is_dropped, "{spelling}");
             }
         }
     }
+    check(&cluster::BLOCK, "cluster { … }");
     check(&gateways::BLOCK, "gateway { name: A, port: 1, … }");
     check(
         &gateways::REMOTE,

@@ -219,7 +219,10 @@ fn a_reload_changes_the_login_and_advertising_of_routes() -> Outcome {
         has_routes(&first, 4).await?;
         assert!(!first.client().await?.server_info().connect_urls.is_empty());
 
-        let changed = format!("{}no_advertise: true, connect_retries: 3", login("new"));
+        let changed = format!(
+            "{}no_advertise: true, connect_retries: 3, write_deadline: \"5s\"",
+            login("new")
+        );
         first.reload(&config(ports[0], &changed)).await?;
         has_routes(&first, 0).await?;
         second.reload(&config(ports[1], &route("new"))).await?;

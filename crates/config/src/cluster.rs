@@ -229,7 +229,7 @@ pub struct Cluster {
     pub ping_interval_ns: u64,
     /// Pings that may go unanswered; `None` is the clients' limit.
     pub ping_max: Option<u32>,
-    /// Longest time to write pending bytes, nanoseconds; `None` is the clients' limit.
+    /// `write_deadline` as configured, nanoseconds. The server ignores it: writes to routes have no deadline.
     pub write_deadline_ns: Option<u64>,
     /// TLS between servers.
     pub tls: Option<Tls>,

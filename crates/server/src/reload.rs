@@ -200,6 +200,7 @@ fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
             fresh.connect_retries = before.connect_retries;
             fresh.connect_backoff = before.connect_backoff;
             fresh.auth_timeout_ns = before.auth_timeout_ns;
+            fresh.write_deadline_ns = before.write_deadline_ns;
             (fresh.ping_interval_ns, fresh.ping_max) = (before.ping_interval_ns, before.ping_max);
             // Connections between replicas keep the login of the start, so a former password would stay valid.
             if server.peers.get().is_none() {

@@ -132,7 +132,7 @@ pub(crate) fn urls(
     urls
 }
 
-/// Checks a `write_timeout`, which has no effect: a write that comes on is never late between servers.
+/// Checks a `write_timeout`, which has no effect: writes to other servers have no deadline.
 pub(crate) fn write_timeout(value: &Value, f: &mut Findings) {
     if !matches!(
         f.text(value).as_deref(),

@@ -101,8 +101,8 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             names: &["write_deadline"],
             default: "",
             example: "\"5s\"",
-            reload: RESTART,
-            about: "No effect: that of clients counts.",
+            reload: Reload::Live,
+            about: "No effect. A stalled gateway connection is closed when `ping_max` pings go unanswered (one every `ping_interval`, at most 15 s apart), or when its backlog exceeds `max_pending`; all three are top-level keys.",
             read: |key, value, _, f| {
                 f.duration(key, value);
             },
@@ -111,8 +111,8 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             names: &["write_timeout"],
             default: "",
             example: "retry",
-            reload: RESTART,
-            about: "No effect: a write that comes on is never late.",
+            reload: Reload::Live,
+            about: "No effect: writes to other servers have no deadline.",
             read: |_, value, _, f| crate::sections::cluster::write_timeout(value, f),
         },
         Key {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt as _;
 use natterjack_tests::{
-    Options, Outcome, Server, api, cluster, eventually, fill, free_ports, run_within, within,
+    Options, Outcome, Server, api, cluster, eventually, fill, free_ports, led, run_within, within,
 };
 use serde_json::json;
 
@@ -229,5 +229,34 @@ fn a_reload_changes_the_login_and_advertising_of_routes() -> Outcome {
         has_routes(&first, 4).await?;
         assert!(first.client().await?.server_info().connect_urls.is_empty());
         Ok(())
+    })
+}
+
+#[test]
+fn a_reload_changes_the_login_of_jetstream_peers() -> Outcome {
+    run_within(LIMIT, async {
+        let ports = free_ports(2)?;
+        let config = |at: usize, password: &str| {
+            let (own, other) = (ports[at], ports[1 - at]);
+            format!(
+                "server_name: n{at}\ncluster {{ name: C, listen: \"127.0.0.1:{own}\"\n\
+                 routes: [\"nats://127.0.0.1:{other}\"]\nauthorization {{ user: u, password: {password} }} }}"
+            )
+        };
+        let mut first = Server::with_config(&config(0, "old")).await?;
+        let mut second = Server::with_config(&config(1, "old")).await?;
+        led(&first).await?;
+        first.reload(&config(0, "new")).await?;
+        second.reload(&config(1, "new")).await?;
+        // After a restart it has never known the old password.
+        second.restart().await?;
+        let client = second.client().await?;
+        eventually("a stream on both servers", SOON, || async {
+            let call = api(&client, "STREAM.CREATE.S", r#"{"name":"S","num_replicas":2}"#);
+            let answer = tokio::time::timeout(ANSWER, call).await;
+            let answer = answer.ok().and_then(Result::ok).unwrap_or_default();
+            Ok(answer.get("config").map(drop))
+        })
+        .await
     })
 }

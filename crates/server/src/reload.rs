@@ -202,11 +202,8 @@ fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
             fresh.auth_timeout_ns = before.auth_timeout_ns;
             fresh.write_deadline_ns = before.write_deadline_ns;
             (fresh.ping_interval_ns, fresh.ping_max) = (before.ping_interval_ns, before.ping_max);
-            // Connections between replicas keep the login of the start, so a former password would stay valid.
-            if server.peers.get().is_none() {
-                fresh.user.clone_from(&before.user);
-                fresh.password.clone_from(&before.password);
-            }
+            fresh.user.clone_from(&before.user);
+            fresh.password.clone_from(&before.password);
             (fresh.import, fresh.export) = (before.import.clone(), before.export.clone());
             *fresh == cluster.options
         }

@@ -72,7 +72,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             names: &["authorization"],
             default: "",
             example: "{ user: a, password: b }",
-            reload: Reload::Ruled("`timeout`; the login only without JetStream"),
+            reload: Reload::Ruled("yes, servers log in again"),
             about: "The `user` and `password` that the servers present to each other, and the `timeout` of that login.",
             read: |_, value, c, f| read::login(value, c, f),
         },

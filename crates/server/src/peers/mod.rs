@@ -9,6 +9,7 @@
 mod dial;
 mod frames;
 mod known;
+mod login;
 mod rescue;
 mod schedule;
 mod session;
@@ -26,7 +27,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use natterjack_auth::password;
 use natterjack_raft::Member;
 use natterjack_raft::member::{Elections, Members, ServerId, Transport, Way, agree_for_lost, server_id};
 use natterjack_store::disk::HugePages;
@@ -133,14 +133,12 @@ struct Own {
     tags: Vec<String>,
     /// Host of the port that only JetStream peers connect to, as configured.
     host: String,
-    user: Option<String>,
-    password: Option<natterjack_config::options::Secret>,
 }
 
 /// The servers with JetStream of this one's cluster.
 pub(crate) struct Peers {
     own: Own,
-    /// The routes, whose certificates count here as well.
+    /// The routes, whose login and certificates count here as well.
     cluster: Option<Arc<Cluster>>,
     me: ServerId,
     incarnation: u64,
@@ -218,8 +216,6 @@ pub(crate) fn start(server: &Server) -> Result<(), String> {
         spans_clusters: server.gateways.get().is_some(),
         tags: server.options.tags.clone(),
         host: cluster.options.raft_host.clone(),
-        user: cluster.options.user.clone(),
-        password: cluster.options.password.clone(),
     };
     let peers = Peers::start(own, listener.transpose()?, Some(Arc::clone(cluster)));
     let _first = server.peers.set(peers);
@@ -544,23 +540,6 @@ impl Peers {
             return Err(format!("another server is named {:?}", hello.name));
         }
         self.directory.lock().greeted(hello, self.now())
-    }
-
-    /// The cluster's user and password, as this server presents them.
-    fn login(&self) -> Vec<u8> {
-        let user = self.own.user.as_deref().unwrap_or_default();
-        let password = self.own.password.as_ref().map_or("", |p| p.expose());
-        format!("{user}\0{password}").into_bytes()
-    }
-
-    /// Whether `login` admits a server.
-    fn admits(&self, login: &[u8]) -> bool {
-        let login = std::str::from_utf8(login).unwrap_or_default();
-        let (user, secret) = login.split_once('\0').unwrap_or_default();
-        let proves =
-            |wanted: Option<&str>, given| wanted.is_none_or(|wanted| password::matches(wanted, given));
-        let wanted = self.own.password.as_ref().map(|password| password.expose());
-        proves(self.own.user.as_deref(), user) & proves(wanted, secret)
     }
 }
 

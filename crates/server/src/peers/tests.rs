@@ -234,12 +234,17 @@ async fn servers_ask_each_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strangers_are_refused() {
     let member = |name, cluster: &str, password: &str| {
-        peers(Own {
+        let mut options = natterjack_config::cluster::Cluster::default();
+        options.user = Some("u".into());
+        options.password = Some(natterjack_config::options::Secret::new(password.into()));
+        let server = Server::new(natterjack_config::Options::default()).unwrap();
+        crate::route::join(&server, options, None);
+        let own = Own {
             cluster: cluster.into(),
-            user: Some("u".into()),
-            password: Some(natterjack_config::options::Secret::new(password.into())),
             ..own(name)
-        })
+        };
+        let listener = listen::bind("Test", "127.0.0.1", -1).unwrap();
+        Peers::start(own, Some(listener), server.cluster.get().cloned())
     };
     let (a, b) = (member("a", "C", "right"), member("b", "C", "right"));
     let (other, wrong) = (member("c", "D", "right"), member("d", "C", "wrong"));

@@ -226,6 +226,9 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
         for route in cluster.routes().iter().filter(|route| !route.is_solicited) {
             route.conn.close(CloseReason::AuthenticationFailure);
         }
+        if let Some(peers) = server.peers.get() {
+            peers.close_accepted();
+        }
     }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));

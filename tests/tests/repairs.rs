@@ -178,6 +178,28 @@ fn the_only_replica_goes_on_without_its_checkpoints_and_keeps_its_segments() -> 
 }
 
 #[test]
+fn the_loss_of_the_only_replica_is_reported() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        let made = api(&servers[0].client().await?, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        assert!(made.get("error").is_none(), "{made}");
+        let at = (follower(&servers, "S").await? + 2) % 3;
+        fill(&servers[at].jetstream().await?, "S", 1..=3).await?;
+        servers[at].interrupt().await?;
+        // With the journal, since a short stream is replayed from it.
+        lose(&jetstream_folder(&servers[at]))?;
+        servers[at].restart().await?;
+        let server = &servers[at];
+        says(server, "no other server has the stream").await?;
+        eventually("an ill server", SOON, || async {
+            let page = server.page("/healthz").await?;
+            Ok(page.contains("messages may be lost").then_some(()))
+        })
+        .await
+    })
+}
+
+#[test]
 fn replicas_of_deleted_streams_are_removed() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;

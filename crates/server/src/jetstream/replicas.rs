@@ -39,6 +39,8 @@ pub(crate) struct HostedStream {
     pub(crate) is_new: bool,
     /// Whether this server may have lost a replica: its local list is younger than the stream.
     pub(crate) is_suspect: bool,
+    /// Whether the stream was created before JetStream started on this server.
+    pub(crate) predates_start: bool,
 }
 
 /// Role of this server for a stream.
@@ -97,6 +99,20 @@ impl Stream {
     }
 }
 
+/// Logs why a replica is incomplete, and the consequence.
+fn report_damage(assignment: &Assignment, why: &str, is_alone: bool) {
+    let then = if is_alone {
+        "no other server has the stream, so messages may be lost"
+    } else {
+        "it may not vote until it has copied the rest from other servers"
+    };
+    tracing::error!(
+        "The replica of stream '{} > {}' is incomplete, as {why}: {then}",
+        assignment.account,
+        assignment.config.name
+    );
+}
+
 impl JsAccount {
     /// Starts a replica on this server, from stored data or empty. Returns its stream once the account has it.
     pub(super) async fn host(self: &Arc<Self>, replica: HostedStream) -> Result<Arc<Stream>, String> {
@@ -131,28 +147,22 @@ impl JsAccount {
         let alone = own.map(|_| Mark::alone(network.me(), log.log()));
         let (mut group, mark) = self.read_replica(&assignment, &log, alone, store)?;
         let is_empty = log.extent() == Extent::default();
-        let has_forgotten = own.is_none() && log.recall(&mark, is_known || replica.is_suspect);
-        if let Some(why) = log
-            .log()
-            .damage()
-            .or_else(|| has_forgotten.then_some("the journal is gone"))
-        {
-            let then = if is_alone {
-                "no other server has the stream, so messages may be lost"
-            } else {
-                "it may not vote until it has copied the rest from other servers"
-            };
-            tracing::error!(
-                "The replica of stream '{} > {}' is incomplete, as {why}: {then}",
-                assignment.account,
-                assignment.config.name
-            );
+        let may_have_had = is_known || replica.is_suspect;
+        let has_forgotten = own.is_none() && log.recall(&mark, may_have_had);
+        // A new stream is empty as well, and so is one that moves here from servers that still store it.
+        let had_only_copy =
+            is_alone && own.is_none() && may_have_had && replica.predates_start && replica.former.is_empty();
+        let damage = log.log().damage();
+        let damage = damage.or_else(|| has_forgotten.then_some("the journal is gone"));
+        let damage = damage.or_else(|| (had_only_copy && is_empty).then_some("all its files are gone"));
+        if let Some(why) = damage {
+            report_damage(&assignment, why, is_alone);
         }
         let config = group.stream().config().clone();
         jetstream.outfit(self, &mut group);
         let room = limits::room(jetstream.host.options());
         let stream = Arc::new(Stream::new(config, &assignment, true, self.long_form(), room));
-        let has_gap = is_alone && log.log().damage().is_some();
+        let has_gap = is_alone && damage.is_some();
         stream.has_gap.store(has_gap, Ordering::Relaxed);
         let is_first = replica.is_new && is_empty && !log.doubts();
         let started = reach::start(network.as_ref(), &stream, Arc::clone(&log), mark, 0).await;

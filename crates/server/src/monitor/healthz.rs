@@ -68,6 +68,15 @@ fn cluster(jetstream: &JetStream, only_list: bool) -> Result<(), Ill> {
     }
 }
 
+/// Checks that streams without a replica on another server have lost no messages.
+fn only_replicas(jetstream: &JetStream) -> Result<(), Ill> {
+    let Some((account, stream)) = jetstream.group().and_then(|group| group.stream_with_gap()) else {
+        return Ok(());
+    };
+    let text = format!("JetStream stream '{account} > {stream}' is incomplete: messages may be lost");
+    ill(StatusCode::SERVICE_UNAVAILABLE, "STREAM", text)
+}
+
 fn look(server: &Server, query: &Query, is_probe: bool) -> Result<(), Ill> {
     let on = |name: &str| query.switch(name).unwrap_or(false);
     let (account, stream, consumer) = (
@@ -112,6 +121,10 @@ fn look(server: &Server, query: &Query, is_probe: bool) -> Result<(), Ill> {
         return Ok(());
     }
     cluster(&jetstream, on("js-meta-only"))?;
+    // As with damage in the store, a restart by Kubernetes would bring no message back.
+    if !is_probe && !on("js-meta-only") {
+        only_replicas(&jetstream)?;
+    }
     let Some(name) = account else { return Ok(()) };
     let Some(account) = jetstream.account(name).filter(|a| a.is_enabled()) else {
         return ill(

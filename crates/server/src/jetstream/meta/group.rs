@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use natterjack_jetstream::meta::{Applied, CLUSTER_GROUP, Entry, Registry};
+use natterjack_jsapi::GoTime;
 use natterjack_raft::Member;
 use natterjack_raft::copy::{Head, Pinned};
 use natterjack_raft::member::{
@@ -24,6 +25,7 @@ use super::catching_up::{RemoteCopy, Wanted, lenders, saved};
 use super::copies::Copies;
 use super::founding::Memory;
 use super::held::Held;
+use crate::clock;
 use crate::peers::{Hosted, Peers};
 use crate::spawn::vital;
 
@@ -198,6 +200,12 @@ impl MetaGroup {
     /// Whether this server may have had a replica that the entry at `placed` gave it, and lost it with its disk.
     pub(super) fn may_have_lost(&self, placed: u64) -> bool {
         placed <= self.lost_upto.load(Ordering::Relaxed)
+    }
+
+    /// Whether JetStream started on this server after `time`.
+    pub(super) fn started_after(&self, time: GoTime) -> bool {
+        let age_ns = clock::wall().0.saturating_sub(time.0);
+        u128::try_from(age_ns).is_ok_and(|age_ns| age_ns > self.started.elapsed().as_nanos())
     }
 
     /// Notes the end of the list at a time when this server had all its data again: replicas that come later are new.

@@ -347,6 +347,16 @@ impl MetaGroup {
         })
     }
 
+    /// Account and name of a stream that only this server has, and that may have lost messages.
+    pub(crate) fn stream_with_gap(&self) -> Option<(String, String)> {
+        let mut held = self.held.all().into_iter();
+        let (number, _) = held.find(|(_, replica)| replica.stream.has_gap.load(Ordering::Relaxed))?;
+        self.read(|registry| {
+            let assigned = registry.group(number)?;
+            Some((assigned.account.clone(), assigned.config.name.clone()))
+        })
+    }
+
     /// Whether this server leads a stream that is as the list says.
     pub(super) fn is_as_listed(&self, group: u64, replica: &Replica) -> bool {
         let config = replica.stream.config();

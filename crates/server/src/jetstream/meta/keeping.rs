@@ -239,6 +239,7 @@ async fn host(assigned: &Assigned, group: &MetaGroup, jetstream: &JetStream) -> 
         former: former_servers(assigned, group).await,
         is_new: assigned.is_made_by(group.peers.me()),
         is_suspect: group.may_have_lost(assigned.placed),
+        predates_start: group.started_after(assigned.created),
     };
     let stream = account.host(replica).await?;
     group.held.put(assigned.group, &account, stream);

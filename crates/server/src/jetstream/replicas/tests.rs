@@ -215,6 +215,7 @@ impl Node {
             former: BTreeSet::new(),
             is_new,
             is_suspect: false,
+            predates_start: false,
         };
         let network = Arc::new(InMemory(self.net.clone(), self.id));
         self.account().host_at(replica, network).await.unwrap();

@@ -300,14 +300,14 @@ impl JsAccount {
             template: template.to_owned(),
         };
         let label = strays::label(&assignment);
-        let (stream, owner) = self.jetstream.make(self, &assignment, label)?;
+        let (stream, task) = self.jetstream.make(self, &assignment, label)?;
         let change = Change::Create(Box::new(assignment));
         if let Err(error) = self.jetstream.change(change).await {
-            tokio::spawn(owner.run());
+            tokio::spawn(task.run());
             self.discard(&stream).await;
             return Err(error);
         }
-        vital("A stream", owner.run());
+        vital("A stream", task.run());
         self.add(stream);
         Ok(())
     }
@@ -317,7 +317,7 @@ impl JsAccount {
         let fill = |stream: Arc<Stream>| async move { restore::fill(&stream, path).await }.boxed();
         let stream = self.fill_new(config, clock::wall(), Box::new(fill)).await?;
         self.add(Arc::clone(&stream));
-        let info = stream.ask(|owner| owner.group.info(clock::now())).await;
+        let info = stream.ask(|task| task.group.info(clock::now())).await;
         info.ok_or(errors::STREAM_NOT_FOUND)
     }
 
@@ -336,10 +336,10 @@ impl JsAccount {
             template: String::new(),
         };
         let made = self.jetstream.make(self, &assignment, Bytes::new());
-        let (stream, owner) = made.map_err(errors::stream_restore)?;
+        let (stream, task) = made.map_err(errors::stream_restore)?;
         // A schedule that is due would take the sequence of a message that is still to come.
-        stream.call(|owner| owner.set_running(false));
-        tokio::spawn(owner.run());
+        stream.call(|task| task.set_running(false));
+        tokio::spawn(task.run());
         // After an interruption, the next start removes the partial stream.
         let disowned = match stream.config().storage {
             Storage::File => self.jetstream.disown(stream.group).await,
@@ -355,7 +355,7 @@ impl JsAccount {
         if done.is_ok() {
             let label = strays::label(&assignment);
             let change = Change::Create(Box::new(assignment));
-            let _labelled = stream.ask(|owner| owner.group.store().set_label(label)).await;
+            let _labelled = stream.ask(|task| task.group.store().set_label(label)).await;
             done = self
                 .jetstream
                 .change(change)
@@ -372,9 +372,9 @@ impl JsAccount {
     /// Ends a stream and removes all it holds.
     async fn discard(&self, stream: &Arc<Stream>) {
         let (sender, receiver) = oneshot::channel();
-        stream.call(move |owner| {
-            owner.group.end("409 Consumer Deleted", &mut owner.wire);
-            owner.end(sender);
+        stream.call(move |task| {
+            task.group.end("409 Consumer Deleted", &mut task.wire);
+            task.end(sender);
         });
         let ended = receiver.await;
         // First, so that the next start does not restore the stream.
@@ -404,21 +404,21 @@ impl JsAccount {
     ) -> Result<StreamInfo, ApiError> {
         let (sender, receiver) = oneshot::channel();
         let account = Arc::clone(&self.account);
-        stream.call(move |owner| {
-            if let Err(error) = owner.group.check_consumers(&config) {
+        stream.call(move |task| {
+            if let Err(error) = task.group.check_consumers(&config) {
                 let _gone = sender.send(Err(error));
                 return;
             }
             let command = Command::Config(Box::new(config));
-            owner.propose(command, move |owner, outcome| {
+            task.propose(command, move |task, outcome| {
                 let done = match outcome {
                     Outcome::Failed(why) => Err(errors::stream_update(why)),
                     _ => {
-                        strays::relabel(&mut owner.group);
-                        let config = Arc::new(owner.group.stream().config().clone());
-                        *owner.stream.config.write() = config;
-                        aside(is_long, || services::listen(&owner.stream, &account));
-                        Ok(owner.group.info(clock::now()))
+                        strays::relabel(&mut task.group);
+                        let config = Arc::new(task.group.stream().config().clone());
+                        *task.stream.config.write() = config;
+                        aside(is_long, || services::listen(&task.stream, &account));
+                        Ok(task.group.info(clock::now()))
                     }
                 };
                 let _gone = sender.send(done);

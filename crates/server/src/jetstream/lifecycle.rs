@@ -49,6 +49,6 @@ impl JetStream {
 /// Ends the task of a stream and keeps its files.
 async fn end(stream: &Arc<Stream>) {
     let (sender, receiver) = oneshot::channel();
-    stream.call(move |owner| owner.end(sender));
+    stream.call(move |task| task.end(sender));
     drop(receiver.await);
 }

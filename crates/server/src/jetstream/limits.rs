@@ -147,7 +147,7 @@ impl JetStream {
             account.change(|environment| environment.limits = server_limits(self));
             for stream in account.held() {
                 let limits = limits.clone();
-                stream.call(move |owner| owner.group.set_batch_limits(limits));
+                stream.call(move |task| task.group.set_batch_limits(limits));
             }
         }
         self.reconfigure_accounts();
@@ -244,7 +244,7 @@ impl JsAccount {
         // A stream's tier may have come or gone.
         for stream in self.held() {
             let charge = self.charge(&stream.config());
-            stream.call(move |owner| owner.group.set_charge(charge));
+            stream.call(move |task| task.group.set_charge(charge));
         }
     }
 

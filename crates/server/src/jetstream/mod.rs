@@ -281,11 +281,11 @@ impl JetStream {
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         tracing::info!("  Starting restore for stream '{account_name} > {name}'");
         let since = std::time::Instant::now();
-        let (stream, owner) = self.reopen(account, assignment)?;
+        let (stream, task) = self.reopen(account, assignment)?;
         let messages = crate::banner::count(stream.state.lock().messages);
         let took = since.elapsed().as_millis();
         tracing::info!("  Restored {messages} messages for stream '{account_name} > {name}' in {took}ms");
-        vital("A stream", owner.run());
+        vital("A stream", task.run());
         account.add(stream);
         Ok(())
     }
@@ -368,8 +368,8 @@ impl JetStream {
             account.long_form(),
             limits::room(self.host.options()),
         ));
-        let owner = StreamTask::new(&stream, group, Log::Solo(log), account.wire());
-        (stream, owner)
+        let task = StreamTask::new(&stream, group, Log::Solo(log), account.wire());
+        (stream, task)
     }
 
     /// Gives a group its limits.

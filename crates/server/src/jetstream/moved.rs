@@ -65,21 +65,21 @@ fn has_limits(config: &StreamConfig) -> bool {
 
 /// Takes the positions of a stream in its sources, and waits until they are durable.
 async fn take_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
-    let has_changed = stream.ask(move |owner| owner.group.take_sources_state(sources));
+    let has_changed = stream.ask(move |task| task.group.take_sources_state(sources));
     if !has_changed.await.ok_or(errors::STREAM_NOT_FOUND)? {
         return Ok(());
     }
     settled(stream).await?;
-    let wanted = stream.ask(|owner| owner.group.applied()).await;
+    let wanted = stream.ask(|task| task.group.applied()).await;
     let wanted = wanted.ok_or(errors::STREAM_NOT_FOUND)?;
     for _ in 0..CHECKPOINT_CHECKS {
-        let is_saved = stream.ask(move |owner| {
+        let is_saved = stream.ask(move |task| {
             // Collects a finished checkpoint.
-            let _busy = owner.group.store().upkeep(clock::now().wall_ns);
-            let is_saved = owner.group.store().checkpointed() >= wanted;
-            if !is_saved && owner.group.is_settled() {
-                let (state, applied) = (owner.group.checkpoint(), owner.group.applied());
-                owner.group.store().checkpoint(applied, state.into());
+            let _busy = task.group.store().upkeep(clock::now().wall_ns);
+            let is_saved = task.group.store().checkpointed() >= wanted;
+            if !is_saved && task.group.is_settled() {
+                let (state, applied) = (task.group.checkpoint(), task.group.applied());
+                task.group.store().checkpoint(applied, state.into());
             }
             is_saved
         });
@@ -111,10 +111,10 @@ async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<()
                 consumers,
                 sources,
             } => {
-                let taken = stream.ask(move |owner| owner.group.take_files(last_seq, last_ts_ns, consumers));
+                let taken = stream.ask(move |task| task.group.take_files(last_seq, last_ts_ns, consumers));
                 taken.await.ok_or(errors::STREAM_NOT_FOUND)?;
                 settled(&stream).await?;
-                let state = stream.ask(|owner| owner.group.state()).await;
+                let state = stream.ask(|task| task.group.state()).await;
                 let state = state.ok_or(errors::STREAM_NOT_FOUND)?;
                 let is_short = state.messages < count && !has_limits(&stream.config());
                 if state.last_seq != last_seq || is_short {
@@ -151,7 +151,7 @@ impl JsAccount {
         let fill = Box::new(|stream| take(stream, parts).boxed());
         let stream = self.fill_new(meta.config, meta.created, fill).await?;
         self.add(Arc::clone(&stream));
-        let state = stream.ask(|owner| owner.group.info(clock::now()).state).await;
+        let state = stream.ask(|task| task.group.info(clock::now()).state).await;
         state.ok_or(errors::STREAM_NOT_FOUND)
     }
 
@@ -160,16 +160,16 @@ impl JsAccount {
         let mut all = Vec::new();
         for stream in self.held() {
             let created = stream.created;
-            let kept = stream.ask(move |owner| {
+            let kept = stream.ask(move |task| {
                 let now = clock::now();
-                let (state, snapshot) = owner.group.pin();
-                let config = owner.group.stream().config().clone();
+                let (state, snapshot) = task.group.pin();
+                let config = task.group.stream().config().clone();
                 StoredStream {
                     meta: StreamMeta { created, config },
                     state,
                     snapshot,
-                    consumers: owner.group.consumers().to_files(now),
-                    sources: owner.group.sources_state(),
+                    consumers: task.group.consumers().to_files(now),
+                    sources: task.group.sources_state(),
                 }
             });
             all.extend(kept.await);

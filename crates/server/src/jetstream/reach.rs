@@ -85,7 +85,7 @@ pub(super) async fn start(
     let stream = Arc::downgrade(stream);
     let inbox = Box::new(move |event| {
         if let Some(stream) = stream.upgrade() {
-            stream.call(move |owner| owner.on_event(life, event));
+            stream.call(move |task| task.on_event(life, event));
         }
     });
     Ok(Arc::new(network.start(mark, log, inbox).await?))

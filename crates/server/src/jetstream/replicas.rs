@@ -170,8 +170,8 @@ impl JsAccount {
         *stream.member.lock() = Some(Arc::clone(&member));
         let part = Part::new(&mut group, log, network, Arc::clone(&member), self);
         let wire = Wire::new(&jetstream.host, &self.account);
-        let owner = StreamTask::new(&stream, group, Log::Member(Box::new(part)), wire);
-        vital("A stream", owner.run());
+        let task = StreamTask::new(&stream, group, Log::Member(Box::new(part)), wire);
+        vital("A stream", task.run());
         self.add(Arc::clone(&stream));
         if is_first {
             member.form(&replica.members).await.map_err(|e| e.to_string())?;
@@ -213,13 +213,13 @@ impl JsAccount {
             upstream::forget(&stream, self);
         }
         let (sender, receiver) = oneshot::channel();
-        stream.call(move |owner| {
+        stream.call(move |task| {
             if keep_files {
-                owner.stop();
+                task.stop();
             } else {
-                owner.group.end("409 Consumer Deleted", &mut owner.wire);
+                task.group.end("409 Consumer Deleted", &mut task.wire);
             }
-            owner.end(sender);
+            task.end(sender);
         });
         let Ok(ended) = receiver.await else { return };
         if let Some(member) = stream.member() {

@@ -199,8 +199,8 @@ impl Filled for Arc<Stream> {
     }
 
     async fn end(&self, last: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
-        ask(self, move |owner| {
-            owner.group.unpack_end(last, &consumers, clock::now())
+        ask(self, move |task| {
+            task.group.unpack_end(last, &consumers, clock::now())
         })
         .await?;
         settled(self).await
@@ -210,7 +210,7 @@ impl Filled for Arc<Stream> {
 /// Waits until all messages are durable: nothing is in flight then.
 pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
     loop {
-        match stream.ask(|owner| owner.group.is_settled()).await {
+        match stream.ask(|task| task.group.is_settled()).await {
             Some(true) => return Ok(()),
             Some(false) => {
                 clock::pause(Duration::from_millis(2)).await;
@@ -222,10 +222,10 @@ pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
 
 pub(super) async fn take_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>) -> Result<(), ApiError> {
     while !messages.is_empty() {
-        let rest = ask(stream, move |owner| {
+        let rest = ask(stream, move |task| {
             let mut taken = 0;
-            while taken < messages.len() && !owner.group.batch_is_full() {
-                owner.group.unpack_message(&messages[taken])?;
+            while taken < messages.len() && !task.group.batch_is_full() {
+                task.group.unpack_message(&messages[taken])?;
                 taken += 1;
             }
             messages.drain(..taken);

@@ -55,7 +55,7 @@ impl JsAccount {
 
     /// Has a stream subscribe and copy from its origins, or suspends it.
     fn set_running(&self, stream: &Arc<Stream>, going: bool) {
-        stream.call(move |owner| owner.set_running(going));
+        stream.call(move |task| task.set_running(going));
         if going {
             services::listen(stream, &self.account);
             upstream::follow(stream, self);

@@ -79,7 +79,7 @@ impl Service for ForConsumer {
             && let (Some(reply), Some(name)) = (message.reply, name)
         {
             let (reply, name) = (reply.to_vec(), String::from_utf8_lossy(name).into_owned());
-            self.stream.call(move |owner| owner.refuse_pull(&reply, &name));
+            self.stream.call(move |task| task.refuse_pull(&reply, &name));
         }
         if !found.is_some_and(|named| named.is_here && (named.acks || !self.acks)) {
             return false;
@@ -111,14 +111,14 @@ impl Service for Direct {
         let subject = message.subject.get(self.prefix..).unwrap_or_default();
         let (reply, subject, body) = (reply.to_vec(), subject.to_vec(), message.payload().to_vec());
         let is_known = has_api_level(message.headers());
-        let read = move |owner: &mut StreamTask| {
+        let read = move |task: &mut StreamTask| {
             if is_known {
-                owner.get_direct(&reply, &subject, &body);
+                task.get_direct(&reply, &subject, &body);
             } else {
-                owner.refuse_level(&reply);
+                task.refuse_level(&reply);
             }
         };
-        self.stream.call(move |owner| owner.read_current(read));
+        self.stream.call(move |task| task.read_current(read));
         true
     }
 }

@@ -239,9 +239,9 @@ impl SourceTask<'_> {
         }) = answered(mailbox, wait, &mut early).await
         else {
             let key = self.is_abroad.then(|| self.key.to_owned());
-            let unheard = move |owner: &mut StreamTask| {
+            let unheard = move |task: &mut StreamTask| {
                 if let Some(key) = key {
-                    owner.group.upstream_missing(&key, clock::now());
+                    task.group.upstream_missing(&key, clock::now());
                 }
             };
             return self.stream.ask(unheard).await;
@@ -268,7 +268,7 @@ impl SourceTask<'_> {
             Err(error) => {
                 let key = self.key.to_owned();
                 self.stream
-                    .ask(move |owner| owner.group.upstream_failed(&key, error, clock::now()))
+                    .ask(move |task| task.group.upstream_failed(&key, error, clock::now()))
                     .await
             }
         }
@@ -278,16 +278,16 @@ impl SourceTask<'_> {
     /// if the stream no longer has this origin.
     async fn hand_over(&self, page: Page) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
-        let followed = self.stream.ask(move |owner| {
-            owner.take_page(&key, &page);
-            owner.group.followed(&key)
+        let followed = self.stream.ask(move |task| {
+            task.take_page(&key, &page);
+            task.group.followed(&key)
         });
         followed.await
     }
 
     async fn look(&self) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
-        self.stream.ask(move |owner| owner.group.followed(&key)).await
+        self.stream.ask(move |task| task.group.followed(&key)).await
     }
 
     async fn take(

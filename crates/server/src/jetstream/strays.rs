@@ -97,14 +97,14 @@ impl JetStream {
         }
         let opened = self.store.adopt_stream(stray, &super::options(Storage::File));
         let (log, store) = opened.map_err(|e| e.to_string())?;
-        let (stream, owner) = self.resume(&account, &assignment, log, store);
+        let (stream, task) = self.resume(&account, &assignment, log, store);
         let messages = crate::banner::count(stream.state.lock().messages);
         let text = format!("'{account_name} > {name}' with {messages} messages");
         if let Err(error) = self.meta.change_at_start(Change::Create(Box::new(assignment))) {
             // The stream works anyway; the next start lists it again.
             tracing::warn!("Stream {text} could not be put into the list of streams: {error}");
         }
-        vital("A stream", owner.run());
+        vital("A stream", task.run());
         account.add(stream);
         Ok(text)
     }

@@ -131,7 +131,7 @@ impl Stream {
 
     /// The same for a closure that only reads, and therefore waits for messages in flight.
     pub(super) fn read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
-        self.call(move |owner| owner.read(read));
+        self.call(move |task| task.read(read));
     }
 
     /// Runs a closure in the stream's task and waits for its result; `None` when the stream has ended.
@@ -148,8 +148,8 @@ impl Stream {
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> oneshot::Receiver<T> {
         let (sender, receiver) = oneshot::channel();
-        self.call(move |owner| {
-            let _gone = sender.send(call(owner));
+        self.call(move |task| {
+            let _gone = sender.send(call(task));
         });
         receiver
     }
@@ -160,8 +160,8 @@ impl Stream {
         read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
-        self.read(move |owner| {
-            let _gone = sender.send(read(owner));
+        self.read(move |task| {
+            let _gone = sender.send(read(task));
         });
         receiver.await.ok()
     }
@@ -169,7 +169,7 @@ impl Stream {
     /// Waits until `state` includes all acknowledged messages.
     pub(crate) async fn shown(&self) {
         if self.has_told.load(Ordering::Acquire) {
-            self.ask(|owner| owner.show()).await;
+            self.ask(|task| task.show()).await;
         }
     }
 
@@ -185,15 +185,15 @@ impl Stream {
 
     /// All its consumers, as this server knows them.
     pub(crate) async fn seen_consumers(&self) -> Vec<SeenConsumer> {
-        let seen = self.ask(|owner| owner.group.seen_consumers(clock::now()));
+        let seen = self.ask(|task| task.group.seen_consumers(clock::now()));
         seen.await.unwrap_or_default()
     }
 
     /// The same, each with the time since which this server serves it, if it does.
     pub(crate) async fn seen_consumers_since(&self) -> Vec<(SeenConsumer, Option<GoTime>)> {
-        let seen = self.ask(|owner| {
-            let seen = owner.group.seen_consumers(clock::now());
-            let consumers = owner.group.consumers();
+        let seen = self.ask(|task| {
+            let seen = task.group.seen_consumers(clock::now());
+            let consumers = task.group.consumers();
             let with_since = |one: SeenConsumer| {
                 let id = consumers.lookup(&one.info.name);
                 let here = id.filter(|id| consumers.served_by(*id).is_none());
@@ -206,11 +206,11 @@ impl Stream {
 
     /// Infos on all consumers that this server serves.
     pub(crate) async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
-        let infos = self.ask(|owner| {
-            let ids = served_here(owner.group.consumers());
+        let infos = self.ask(|task| {
+            let ids = served_here(task.group.consumers());
             let now = clock::now();
             ids.iter()
-                .filter_map(|id| owner.group.consumer_info(*id, now))
+                .filter_map(|id| task.group.consumer_info(*id, now))
                 .collect()
         });
         infos.await.unwrap_or_default()
@@ -239,24 +239,24 @@ pub(crate) struct Waiting {
 impl Stream {
     /// Progress of its mirror and its sources.
     pub(crate) async fn origins(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
-        let info = self.ask(|owner| owner.group.info(clock::now())).await;
+        let info = self.ask(|task| task.group.info(clock::now())).await;
         info.map_or_else(Default::default, |info| (info.mirror, info.sources))
     }
 
     /// Consumers whose next message has waited for at least `least_ns`.
     pub(crate) async fn waiting_consumers(&self, least_ns: i64) -> Vec<Waiting> {
-        let found = self.ask(move |owner| {
-            let ids = served_here(owner.group.consumers());
+        let found = self.ask(move |task| {
+            let ids = served_here(task.group.consumers());
             let now = clock::now();
             let waiting = |id: &u32| {
-                let next_ns = owner.group.next_ts_ns(*id)?;
+                let next_ns = task.group.next_ts_ns(*id)?;
                 if now.wall_ns.saturating_sub(next_ns) < least_ns {
                     return None;
                 }
                 Some(Waiting {
-                    info: owner.group.consumer_info(*id, now)?,
+                    info: task.group.consumer_info(*id, now)?,
                     next_ns,
-                    reasons: owner.group.consumers().explain(*id, now),
+                    reasons: task.group.consumers().explain(*id, now),
                 })
             };
             ids.iter().filter_map(waiting).collect()

@@ -83,7 +83,7 @@ impl StreamTask {
     pub(super) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, wire: Wire) -> Self {
         let follows = matches!(log, Log::Member(_));
         stream.lags.store(follows, Ordering::Relaxed);
-        let mut owner = Self {
+        let mut task = Self {
             stream: Arc::clone(stream),
             group,
             wire,
@@ -103,10 +103,10 @@ impl StreamTask {
             follows,
             ended: None,
         };
-        owner.know_consumers();
-        owner.listen_to_store();
-        owner.show();
-        owner
+        task.know_consumers();
+        task.listen_to_store();
+        task.show();
+        task
     }
 
     /// Runs until the stream ends.

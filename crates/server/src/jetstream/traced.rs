@@ -36,14 +36,14 @@ pub(super) fn take(stream: &Arc<Stream>, message: &Routed<'_>, lane: &mut Lane) 
     };
     let stream = Arc::clone(stream);
     trace.later = Some(Box::new(move |trace| {
-        stream.call(move |owner| publish(owner, &copied, trace));
+        stream.call(move |task| publish(task, &copied, trace));
     }));
     true
 }
 
-fn publish(owner: &mut StreamTask, copied: &Copied, mut trace: Trace) {
+fn publish(task: &mut StreamTask, copied: &Copied, mut trace: Trace) {
     let now = clock::now();
-    let (subject, interest) = owner.group.destination(now, &copied.subject);
+    let (subject, interest) = task.group.destination(now, &copied.subject);
     let verdict = if trace.only {
         None
     } else {
@@ -53,7 +53,7 @@ fn publish(owner: &mut StreamTask, copied: &Copied, mut trace: Trace) {
             headers: &copied.headers,
             payload: &copied.payload,
         };
-        owner.group.publish(now, &incoming, &mut owner.wire)
+        task.group.publish(now, &incoming, &mut task.wire)
     };
     let refused = match &verdict {
         Some(Verdict::Refused(error)) => Some(error.description.to_string()),
@@ -61,6 +61,6 @@ fn publish(owner: &mut StreamTask, copied: &Copied, mut trace: Trace) {
         _ => None,
     };
     let subject = String::from_utf8_lossy(&subject);
-    trace.stream(&owner.stream.name, &subject, interest, refused.as_deref());
-    trace.send(&mut owner.wire.lane);
+    trace.stream(&task.stream.name, &subject, interest, refused.as_deref());
+    trace.send(&mut task.wire.lane);
 }

@@ -116,7 +116,7 @@ async fn run(stream: Arc<Stream>, account: Arc<JsAccount>, key: String) {
     let mut last: Option<ApiCall> = None;
     loop {
         let wanted = key.clone();
-        let next = stream.ask(move |owner| owner.ask_upstream(&wanted)).await;
+        let next = stream.ask(move |task| task.ask_upstream(&wanted)).await;
         match next {
             Some(Next::Read(ask)) => {
                 let made = made_for(&ask.source, ask.is_mirror, &account, &stream.config());
@@ -162,7 +162,7 @@ async fn read(stream: &Stream, account: &JsAccount, key: &str, ask: Ask) -> Opti
     let Some(origin) = account.stream(&ask.source.name) else {
         let key = key.to_owned();
         return stream
-            .ask(move |owner| owner.group.upstream_missing(&key, clock::now()))
+            .ask(move |task| task.group.upstream_missing(&key, clock::now()))
             .await;
     };
     if !is_read(&ask.source, &origin) {
@@ -173,14 +173,14 @@ async fn read(stream: &Stream, account: &JsAccount, key: &str, ask: Ask) -> Opti
     woken.as_mut().enable();
     // Many filters or transforms make a page slow, at the origin and here.
     let is_long = ask.filters.filters().len() >= LONG_FILTERS_MIN;
-    let read = move |owner: &mut StreamTask| aside(is_long, || owner.group.read_page(&ask));
+    let read = move |task: &mut StreamTask| aside(is_long, || task.group.read_page(&ask));
     let Some(page) = origin.ask(read).await else {
         return stream
-            .ask(move |owner| owner.group.upstream_missing(&key, clock::now()))
+            .ask(move |task| task.group.upstream_missing(&key, clock::now()))
             .await;
     };
     let idle = page.messages.is_empty();
-    let take = move |owner: &mut StreamTask| aside(is_long, || owner.take_page(&key, &page));
+    let take = move |task: &mut StreamTask| aside(is_long, || task.take_page(&key, &page));
     stream.ask(take).await?;
     if idle {
         let _either = timeout(LOOK_EVERY, woken).await;

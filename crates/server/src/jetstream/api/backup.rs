@@ -41,9 +41,9 @@ impl ApiTask {
         }
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let consumers = !asked.no_consumers;
-        let head = stream.ask(move |owner| {
+        let head = stream.ask(move |task| {
             let mut packer = Packer::default();
-            let (state, snapshot) = owner.group.pack_head(&mut packer, consumers, clock::now());
+            let (state, snapshot) = task.group.pack_head(&mut packer, consumers, clock::now());
             (Packing { packer, snapshot }, state)
         });
         let (packing, state) = head.await.ok_or(errors::STREAM_NOT_FOUND)?;

@@ -57,31 +57,30 @@ enum Copies {
 
 impl Asked {
     /// Headers that identify the answering stream.
-    fn identity_block(&self, owner: &StreamTask) -> Vec<u8> {
+    fn identity_block(&self, task: &StreamTask) -> Vec<u8> {
         let known = self.request.identity.as_deref().unwrap_or_default();
-        let identity = owner.group.identity_for(known);
+        let identity = task.group.identity_for(known);
         format!("NATS/1.0\r\n{}: {identity}\r\n\r\n", headers::STREAM_IDENTITY).into_bytes()
     }
 
-    pub(super) fn consumer_create(self, owner: &mut StreamTask, names: &CreateNames) {
-        let (admitted, copies) = match self.admit(owner, names) {
+    pub(super) fn consumer_create(self, task: &mut StreamTask, names: &CreateNames) {
+        let (admitted, copies) = match self.admit(task, names) {
             Ok(admitted) => admitted,
-            Err(error) => return self.finish(owner, Err(error)),
+            Err(error) => return self.finish(task, Err(error)),
         };
         match admitted {
             Admitted::Existing(id) => {
                 // nats-server treats it as a normal update.
-                owner
-                    .group
+                task.group
                     .consumers()
-                    .advise_paused(id, clock::now(), &mut owner.wire);
-                self.finish_create(owner, id, copies);
+                    .advise_paused(id, clock::now(), &mut task.wire);
+                self.finish_create(task, id, copies);
             }
             Admitted::Proposed(command) => {
-                owner.propose_consumer(command, move |owner, outcome| match outcome {
-                    Outcome::Consumer(id) => self.finish_create(owner, id, copies),
-                    Outcome::Failed(why) => self.finish(owner, Err(errors::consumer_create(why))),
-                    _ => self.finish(owner, Err(errors::CONSUMER_NOT_FOUND)),
+                task.propose_consumer(command, move |task, outcome| match outcome {
+                    Outcome::Consumer(id) => self.finish_create(task, id, copies),
+                    Outcome::Failed(why) => self.finish(task, Err(errors::consumer_create(why))),
+                    _ => self.finish(task, Err(errors::CONSUMER_NOT_FOUND)),
                 })
             }
         }
@@ -89,46 +88,46 @@ impl Asked {
 
     /// Answers a create request. A mirror or source also gets the stream's identity, to notice when the stream was
     /// created again.
-    fn finish_create(self, owner: &mut StreamTask, id: u32, copies: Copies) {
+    fn finish_create(self, task: &mut StreamTask, id: u32, copies: Copies) {
         if let Copies::ByDurable(start) = copies {
-            owner.group.lend(id, start, clock::now());
+            task.group.lend(id, start, clock::now());
             // The answer shows the consumer before it delivers: a mirror skips all sequences up to `delivered`.
-            let done = self.created(owner, id);
-            let ticket = owner.ticket(move |owner, outcome| {
+            let done = self.created(task, id);
+            let ticket = task.ticket(move |task, outcome| {
                 if let Outcome::Failed(why) = outcome {
-                    self.finish(owner, Err(errors::consumer_create(why)));
-                } else if matches!(owner.served_by(id), ServedBy::Server(_)) {
-                    self.finish_copier(owner, id, copies);
+                    self.finish(task, Err(errors::consumer_create(why)));
+                } else if matches!(task.served_by(id), ServedBy::Server(_)) {
+                    self.finish_copier(task, id, copies);
                 } else {
-                    let headers = self.identity_block(owner);
-                    self.finish_with(owner, &headers, done);
+                    let headers = self.identity_block(task);
+                    self.finish_with(task, &headers, done);
                 }
             });
-            owner.group.tell_when_written(ticket);
+            task.group.tell_when_written(ticket);
             return;
         }
-        self.finish_copier(owner, id, copies);
+        self.finish_copier(task, id, copies);
     }
 
-    fn finish_copier(self, owner: &mut StreamTask, id: u32, copies: Copies) {
-        let alone = move |asked: Self, owner: &mut StreamTask| asked.finish_created(owner, id, copies);
-        if let Some(asked) = self.pass_on(owner, id, alone) {
-            asked.finish_created(owner, id, copies);
+    fn finish_copier(self, task: &mut StreamTask, id: u32, copies: Copies) {
+        let alone = move |asked: Self, task: &mut StreamTask| asked.finish_created(task, id, copies);
+        if let Some(asked) = self.pass_on(task, id, alone) {
+            asked.finish_created(task, id, copies);
         }
     }
 
-    fn finish_created(&self, owner: &mut StreamTask, id: u32, copies: Copies) {
-        let done = self.created(owner, id);
+    fn finish_created(&self, task: &mut StreamTask, id: u32, copies: Copies) {
+        let done = self.created(task, id);
         let headers = match copies {
             Copies::No => Vec::new(),
-            Copies::ByOwn | Copies::ByDurable(_) => self.identity_block(owner),
+            Copies::ByOwn | Copies::ByDurable(_) => self.identity_block(task),
         };
-        self.finish_with(owner, &headers, done);
+        self.finish_with(task, &headers, done);
     }
 
-    fn admit(&self, owner: &mut StreamTask, names: &CreateNames) -> Result<(Admitted, Copies), ApiError> {
+    fn admit(&self, task: &mut StreamTask, names: &CreateNames) -> Result<(Admitted, Copies), ApiError> {
         let mut wanted: CreateRequest = self.parse("CreateConsumerRequest")?;
-        check_form(&owner.stream.name, names.form(), &mut wanted)?;
+        check_form(&task.stream.name, names.form(), &mut wanted)?;
         let name = || {
             let mut name = String::new();
             random_name(NAME_CHARS, &mut rand::random, &mut name);
@@ -136,16 +135,15 @@ impl Asked {
         };
         let mut copies = Copies::No;
         if wanted.config.direct || wanted.config.sourcing {
-            owner
-                .group
+            task.group
                 .check_identity(self.request.identity.as_deref().unwrap_or_default())?;
-            let start = owner.group.fit_copier(&mut wanted.config, &name());
+            let start = task.group.fit_copier(&mut wanted.config, &name());
             copies = start.map_or(Copies::ByOwn, Copies::ByDurable);
         }
-        let limits = self.account.consumer_limits(owner.group.stream().config())?;
-        let admitted = owner
+        let limits = self.account.consumer_limits(task.group.stream().config())?;
+        let admitted = task
             .group
-            .admit_consumer(wanted, &limits, name, clock::now(), &owner.wire);
+            .admit_consumer(wanted, &limits, name, clock::now(), &task.wire);
         let is_clustered = self.account.jetstream.group().is_some();
         match admitted {
             // The stream does not know of the cluster, and takes one replica for a single server.
@@ -158,26 +156,26 @@ impl Asked {
         }
     }
 
-    fn created(&self, owner: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {
+    fn created(&self, task: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {
         // The answer includes the interest in the deliver subject.
-        owner.settle_consumers();
-        let info = owner
+        task.settle_consumers();
+        let info = task
             .group
             .consumer_info(id, clock::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
-        Ok(self.shown(owner, id, info))
+        Ok(self.shown(task, id, info))
     }
 
     /// Formats the answer about a consumer, with its raft group in a cluster.
-    fn shown(&self, owner: &mut StreamTask, id: u32, info: ConsumerInfo) -> Vec<u8> {
+    fn shown(&self, task: &mut StreamTask, id: u32, info: ConsumerInfo) -> Vec<u8> {
         let mut out = Vec::new();
         match self.account.jetstream.group() {
             Some(group) => {
-                let served_by = owner.served_by(id);
+                let served_by = task.served_by(id);
                 response::record(
                     &mut out,
                     self.kind,
-                    &group.consumer(&owner.stream, info, served_by),
+                    &group.consumer(&task.stream, info, served_by),
                 );
             }
             None => response::record(&mut out, self.kind, &info),
@@ -185,26 +183,25 @@ impl Asked {
         out
     }
 
-    fn lookup(owner: &mut StreamTask, name: &str) -> Result<u32, ApiError> {
-        owner
-            .group
+    fn lookup(task: &mut StreamTask, name: &str) -> Result<u32, ApiError> {
+        task.group
             .consumers()
             .lookup(name)
             .ok_or(errors::CONSUMER_NOT_FOUND)
     }
 
-    pub(super) fn consumer_info(&self, owner: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
-        let id = Self::lookup(owner, name)?;
+    pub(super) fn consumer_info(&self, task: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
+        let id = Self::lookup(task, name)?;
         // Requests of disconnected clients do not count as waiting.
         let now = clock::now();
-        owner.group.consumers().drop_deaf(id, now, &owner.wire);
-        let info = owner
+        task.group.consumers().drop_deaf(id, now, &task.wire);
+        let info = task
             .group
             .consumer_info(id, now)
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
-        let mut json = self.shown(owner, id, info);
+        let mut json = self.shown(task, id, info);
         if self.request.rest.starts_with("CONSUMER.EXPLAIN.") {
-            let reasons = owner.group.consumers().explain(id, now);
+            let reasons = task.group.consumers().explain(id, now);
             let reason =
                 |r: &Reason| serde_json::json!({"reason": r.name, "text": r.text, "advice": r.advice});
             let reasons: serde_json::Value = reasons.iter().map(reason).collect();
@@ -219,9 +216,9 @@ impl Asked {
         self.parse("JSApiConsumersRequest")
     }
 
-    pub(super) fn consumer_names(&self, owner: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+    pub(super) fn consumer_names(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let wanted = self.list_request()?;
-        let all: Vec<String> = owner
+        let all: Vec<String> = task
             .group
             .consumers()
             .list()
@@ -236,11 +233,11 @@ impl Asked {
     /// Answers with the consumers that a replica without a leader knows. A list names them as missing, since nobody serves them.
     pub(super) fn consumers_of_replica(
         &self,
-        owner: &mut StreamTask,
+        task: &mut StreamTask,
         is_list: bool,
     ) -> Result<Vec<u8>, ApiError> {
         let wanted = self.list_request()?;
-        let seen = owner.group.seen_consumers(clock::now());
+        let seen = task.group.seen_consumers(clock::now());
         let mut all: Vec<String> = seen.into_iter().map(|seen| seen.info.name).collect();
         all.sort_unstable();
         let mut out = Vec::new();
@@ -254,21 +251,21 @@ impl Asked {
         Ok(out)
     }
 
-    pub(super) fn consumer_list(self, owner: &mut StreamTask) {
+    pub(super) fn consumer_list(self, task: &mut StreamTask) {
         let wanted = match self.list_request() {
             Ok(wanted) => wanted,
-            Err(error) => return self.finish(owner, Err(error)),
+            Err(error) => return self.finish(task, Err(error)),
         };
-        let all: Vec<u32> = owner.group.consumers().list().map(|(_, id)| id).collect();
+        let all: Vec<u32> = task.group.consumers().list().map(|(_, id)| id).collect();
         let (at, ids) = page(&all, wanted.offset, CONSUMERS_MAX);
         if let Some(group) = self.account.jetstream.group().cloned() {
-            return self.list_with_others(owner, &group, at, &ids);
+            return self.list_with_others(task, &group, at, &ids);
         }
         let now = clock::now();
         let infos: Vec<ConsumerInfo> = ids
             .iter()
             .filter_map(|id| {
-                let mut info = owner.group.consumer_info(*id, now)?;
+                let mut info = task.group.consumer_info(*id, now)?;
                 // Lists show the stored configuration.
                 versioning::clear_shown(&mut info.config.metadata);
                 Some(info)
@@ -276,33 +273,33 @@ impl Asked {
             .collect();
         let mut out = Vec::new();
         response::records(&mut out, self.kind, &at, "consumers", &infos);
-        self.finish(owner, Ok(out));
+        self.finish(task, Ok(out));
     }
 
-    pub(super) fn consumer_delete(self, owner: &mut StreamTask, name: &str) {
-        let id = match Self::lookup(owner, name) {
+    pub(super) fn consumer_delete(self, task: &mut StreamTask, name: &str) {
+        let id = match Self::lookup(task, name) {
             Ok(id) => id,
-            Err(error) => return self.finish(owner, Err(error)),
+            Err(error) => return self.finish(task, Err(error)),
         };
-        owner.propose(Command::ConsumerDelete { id }, move |owner, outcome| {
+        task.propose(Command::ConsumerDelete { id }, move |task, outcome| {
             let done = match outcome {
                 Outcome::Failed(why) => Err(errors::consumer_create(why)),
                 _ => Ok(self.success()),
             };
-            self.finish(owner, done);
+            self.finish(task, done);
         });
     }
 
-    pub(super) fn consumer_pause(self, owner: &mut StreamTask, name: &str) {
+    pub(super) fn consumer_pause(self, task: &mut StreamTask, name: &str) {
         let read = self
             .parse::<Pause>("JSApiConsumerPauseRequest")
-            .and_then(|wanted| Ok((Self::lookup(owner, name)?, wanted.pause_until)));
+            .and_then(|wanted| Ok((Self::lookup(task, name)?, wanted.pause_until)));
         let (id, until) = match read {
             Ok(read) => read,
-            Err(error) => return self.finish(owner, Err(error)),
+            Err(error) => return self.finish(task, Err(error)),
         };
         let until = until.filter(|t| !t.is_zero());
-        owner.propose(Command::ConsumerPause { id, until }, move |owner, outcome| {
+        task.propose(Command::ConsumerPause { id, until }, move |task, outcome| {
             let done = match outcome {
                 Outcome::Failed(why) => Err(errors::consumer_create(why)),
                 _ => {
@@ -313,43 +310,43 @@ impl Asked {
                     Ok(out)
                 }
             };
-            self.finish(owner, done);
+            self.finish(task, done);
         });
     }
 
-    pub(super) fn consumer_unpin(&self, owner: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
+    pub(super) fn consumer_unpin(&self, task: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
         let wanted = wanted_unpin(&self.request)?;
-        let id = Self::lookup(owner, name)?;
-        let config = owner.group.consumers().config(id);
+        let id = Self::lookup(task, name)?;
+        let config = task.group.consumers().config(id);
         if !config.is_some_and(|c| c.priority_groups.contains(&wanted.group)) {
             return Err(errors::CONSUMER_INVALID_PRIORITY_GROUP);
         }
         let now = clock::now();
-        owner.group.consumers().unpin(id, now, &mut owner.wire);
+        task.group.consumers().unpin(id, now, &mut task.wire);
         let mut out = Vec::new();
         response::bare(&mut out, self.kind);
         Ok(out)
     }
 
-    pub(super) fn consumer_reset(self, owner: &mut StreamTask, name: &str) {
+    pub(super) fn consumer_reset(self, task: &mut StreamTask, name: &str) {
         // Nobody answers for a missing consumer.
-        let Ok(id) = Self::lookup(owner, name) else { return };
-        match self.wanted_reset(owner, id) {
+        let Ok(id) = Self::lookup(task, name) else { return };
+        match self.wanted_reset(task, id) {
             Ok(next) => {
-                let ticket = owner.ticket(move |owner, outcome| {
+                let ticket = task.ticket(move |task, outcome| {
                     let done = match outcome {
                         Outcome::Failed(why) => Err(errors::consumer_invalid_reset(why)),
-                        _ => self.started_over(owner, id, next),
+                        _ => self.started_over(task, id, next),
                     };
-                    self.finish_reset(owner, done);
+                    self.finish_reset(task, done);
                 });
-                owner.group.propose_reset(id, next, Some(ticket));
+                task.group.propose_reset(id, next, Some(ticket));
             }
-            Err(error) => self.finish_reset(owner, Err(error)),
+            Err(error) => self.finish_reset(task, Err(error)),
         }
     }
 
-    fn finish_reset(&self, owner: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
+    fn finish_reset(&self, task: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
         let out = done.unwrap_or_else(|error| {
             let mut out = Vec::new();
             response::reset_refused(&mut out, &error);
@@ -357,13 +354,13 @@ impl Asked {
         });
         // The client checks whether this is the stream it meant.
         let known = self.request.identity.as_ref();
-        let block = known.map_or_else(Vec::new, |_| self.identity_block(owner));
+        let block = known.map_or_else(Vec::new, |_| self.identity_block(task));
         // nats-server sends this answer with an empty reply subject.
-        owner.wire.send(&self.request.reply, Some(b""), &block, &out);
+        task.wire.send(&self.request.reply, Some(b""), &block, &out);
     }
 
     /// Sequence for a reset.
-    fn wanted_reset(&self, owner: &StreamTask, id: u32) -> Result<u64, ApiError> {
+    fn wanted_reset(&self, task: &StreamTask, id: u32) -> Result<u64, ApiError> {
         if !self.request.has_level {
             return Err(errors::REQUIRED_API_LEVEL);
         }
@@ -372,19 +369,19 @@ impl Asked {
         } else {
             self.request.whole("JSApiConsumerResetRequest")?
         };
-        owner.group.check_reset(id, wanted.seq)
+        task.group.check_reset(id, wanted.seq)
     }
 
-    fn started_over(&self, owner: &mut StreamTask, id: u32, next: u64) -> Result<Vec<u8>, ApiError> {
-        let info = owner
+    fn started_over(&self, task: &mut StreamTask, id: u32, next: u64) -> Result<Vec<u8>, ApiError> {
+        let info = task
             .group
             .consumer_info(id, clock::now())
             .ok_or(errors::CONSUMER_NOT_FOUND)?;
         let mut out = Vec::new();
         match self.account.jetstream.group() {
             Some(group) => {
-                let served_by = owner.served_by(id);
-                response::reset(&mut out, &group.consumer(&owner.stream, info, served_by), next);
+                let served_by = task.served_by(id);
+                response::reset(&mut out, &group.consumer(&task.stream, info, served_by), next);
             }
             None => response::reset(&mut out, &info, next),
         }

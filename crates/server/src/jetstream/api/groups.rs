@@ -87,7 +87,7 @@ impl ConsumerServers {
     ) -> Result<Self, ApiError> {
         let stream = account.stream(stream).ok_or(errors::STREAM_NOT_FOUND)?;
         let consumer = name.to_owned();
-        let known = stream.ask(move |owner| owner.config_of(&consumer)).await;
+        let known = stream.ask(move |task| task.config_of(&consumer)).await;
         let (config, served_by) = known.flatten().ok_or(errors::CONSUMER_NOT_FOUND)?;
         let members = stream.replicas().members.all();
         Ok(Self {
@@ -110,7 +110,7 @@ impl ConsumerServers {
 
     fn hand_over(self, next: u64) {
         let name = self.name;
-        self.stream.call(move |owner| owner.hand_over(&name, next));
+        self.stream.call(move |task| task.hand_over(&name, next));
     }
 }
 

@@ -83,9 +83,9 @@ impl ApiTask {
         let (at, streams) = page(&all, wanted.offset, STREAMS_MAX);
         let mut infos = Vec::with_capacity(streams.len());
         for stream in streams {
-            let info = stream.ask_read(|owner| {
-                let mut info = owner.group.info(clock::now());
-                info.config = owner.group.stream().config().clone();
+            let info = stream.ask_read(|task| {
+                let mut info = task.group.info(clock::now());
+                info.config = task.group.stream().config().clone();
                 info
             });
             infos.extend(info.await);

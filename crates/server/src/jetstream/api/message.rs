@@ -23,16 +23,16 @@ pub(super) fn wanted_message(request: &Request, strict: bool) -> Result<MsgGet, 
 impl Asked {
     /// Answers with a message. The audit advisory does not have its content, and like nats-server the API does not
     /// count the request.
-    pub(super) fn get_message(&self, owner: &mut StreamTask) {
-        match self.find_message(owner) {
-            Ok(found) => owner.wire.answer(&self.request.reply, &found),
-            refused @ Err(_) => self.finish(owner, refused),
+    pub(super) fn get_message(&self, task: &mut StreamTask) {
+        match self.find_message(task) {
+            Ok(found) => task.wire.answer(&self.request.reply, &found),
+            refused @ Err(_) => self.finish(task, refused),
         }
     }
 
-    fn find_message(&self, owner: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+    fn find_message(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let wanted = wanted_message(&self.request, self.account.strict())?;
-        let found = direct::find(owner.group.store(), &wanted).ok_or(errors::NO_MESSAGE_FOUND)?;
+        let found = direct::find(task.group.store(), &wanted).ok_or(errors::NO_MESSAGE_FOUND)?;
         let message = StoredMessage {
             subject: found.subject(),
             seq: found.seq().0,
@@ -45,30 +45,30 @@ impl Asked {
         Ok(out)
     }
 
-    pub(super) fn delete_message(self, owner: &mut StreamTask) {
+    pub(super) fn delete_message(self, task: &mut StreamTask) {
         let wanted: MsgDelete = match self.parse("JSApiMsgDeleteRequest") {
             Ok(wanted) => wanted,
-            Err(error) => return self.finish(owner, Err(error)),
+            Err(error) => return self.finish(task, Err(error)),
         };
-        if let Err(error) = owner.group.check_delete(wanted.seq) {
-            let config = owner.group.stream().config();
+        if let Err(error) = task.group.check_delete(wanted.seq) {
+            let config = task.group.stream().config();
             if config.sealed || config.deny_delete {
-                return self.finish(owner, Err(error));
+                return self.finish(task, Err(error));
             }
             // A missing message does not count as an API error.
             let refused = self.refusal(&error);
-            return self.tell(owner, &[], &refused);
+            return self.tell(task, &[], &refused);
         }
         let command = Command::Delete {
             seq: wanted.seq,
             erase: !wanted.no_erase,
         };
-        owner.propose(command, move |owner, outcome| {
+        task.propose(command, move |task, outcome| {
             let done = match outcome {
                 Outcome::Failed(why) => Err(errors::stream_msg_delete_failed(why)),
                 _ => Ok(self.success()),
             };
-            self.finish(owner, done);
+            self.finish(task, done);
         });
     }
 }

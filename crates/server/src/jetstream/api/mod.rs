@@ -254,9 +254,9 @@ impl ApiTask {
             kind,
         };
         if handed.is_read() {
-            stream.read(move |owner| asked.answer_aside(handed, owner));
+            stream.read(move |task| asked.answer_aside(handed, task));
         } else {
-            stream.call(move |owner| asked.answer_aside(handed, owner));
+            stream.call(move |task| asked.answer_aside(handed, task));
         }
     }
 
@@ -310,53 +310,53 @@ struct Asked {
 
 impl Asked {
     /// Answers in a separate task if that may take long, because of a large request or stream.
-    fn answer_aside(self, call: StreamCall, owner: &mut StreamTask) {
-        let is_long = !call.is_of_message() && owner.group.store().state().msgs >= LONG_MESSAGES_MIN;
-        aside(is_long || self.request.is_long(), || self.answer(call, owner));
+    fn answer_aside(self, call: StreamCall, task: &mut StreamTask) {
+        let is_long = !call.is_of_message() && task.group.store().state().msgs >= LONG_MESSAGES_MIN;
+        aside(is_long || self.request.is_long(), || self.answer(call, task));
     }
 
-    fn answer(self, call: StreamCall, owner: &mut StreamTask) {
+    fn answer(self, call: StreamCall, task: &mut StreamTask) {
         let done = match call {
-            StreamCall::Info => self.stream_info(owner),
-            StreamCall::Purge => return self.purge(owner),
-            StreamCall::GetMessage => return self.get_message(owner),
-            StreamCall::DeleteMessage => return self.delete_message(owner),
+            StreamCall::Info => self.stream_info(task),
+            StreamCall::Purge => return self.purge(task),
+            StreamCall::GetMessage => return self.get_message(task),
+            StreamCall::DeleteMessage => return self.delete_message(task),
             StreamCall::CreateConsumer(names) => {
-                return owner.create_in_turn(Box::new(move |owner| self.consumer_create(owner, &names)));
+                return task.create_in_turn(Box::new(move |task| self.consumer_create(task, &names)));
             }
-            StreamCall::ConsumerNames => self.consumer_names(owner),
-            StreamCall::ConsumerList => return self.consumer_list(owner),
-            StreamCall::ConsumerInfo(name) => return self.info_of_consumer(owner, name),
-            StreamCall::DeleteConsumer(name) => return self.consumer_delete(owner, &name),
-            StreamCall::PauseConsumer(name) => return self.consumer_pause(owner, &name),
-            StreamCall::UnpinConsumer(name) => return self.unpin_consumer(owner, &name),
-            StreamCall::ResetConsumer(name) => return self.consumer_reset(owner, &name),
+            StreamCall::ConsumerNames => self.consumer_names(task),
+            StreamCall::ConsumerList => return self.consumer_list(task),
+            StreamCall::ConsumerInfo(name) => return self.info_of_consumer(task, name),
+            StreamCall::DeleteConsumer(name) => return self.consumer_delete(task, &name),
+            StreamCall::PauseConsumer(name) => return self.consumer_pause(task, &name),
+            StreamCall::UnpinConsumer(name) => return self.unpin_consumer(task, &name),
+            StreamCall::ResetConsumer(name) => return self.consumer_reset(task, &name),
         };
-        self.finish(owner, done);
+        self.finish(task, done);
     }
 
     /// Answers a call that only reads, at a replica of a stream without a quorum.
-    fn answer_from_replica(self, call: &StreamCall, owner: &mut StreamTask) {
+    fn answer_from_replica(self, call: &StreamCall, task: &mut StreamTask) {
         let done = match call {
-            StreamCall::Info => self.stream_info(owner),
-            _ => self.consumers_of_replica(owner, matches!(call, StreamCall::ConsumerList)),
+            StreamCall::Info => self.stream_info(task),
+            _ => self.consumers_of_replica(task, matches!(call, StreamCall::ConsumerList)),
         };
-        self.finish(owner, done);
+        self.finish(task, done);
     }
 
     /// Answers with the result or the error; [`Self::finish_with`] adds headers.
-    fn finish(&self, owner: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
-        self.finish_with(owner, &[], done);
+    fn finish(&self, task: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
+        self.finish_with(task, &[], done);
     }
 
     /// Answers with the result and `headers`, or with the error alone.
-    fn finish_with(&self, owner: &mut StreamTask, headers: &[u8], done: Result<Vec<u8>, ApiError>) {
+    fn finish_with(&self, task: &mut StreamTask, headers: &[u8], done: Result<Vec<u8>, ApiError>) {
         let headers = if done.is_ok() { headers } else { &[] };
         let out = done.unwrap_or_else(|error| {
             self.account.api_errors.fetch_add(1, Ordering::Relaxed);
             self.refusal(&error)
         });
-        self.tell(owner, headers, &out);
+        self.tell(task, headers, &out);
     }
 
     /// Formats an error for this kind of request.
@@ -366,9 +366,9 @@ impl Asked {
         out
     }
 
-    fn tell(&self, owner: &mut StreamTask, headers: &[u8], out: &[u8]) {
-        owner.wire.send(&self.request.reply, None, headers, out);
-        audit::answered(&mut owner.wire, &self.account, &self.request, out);
+    fn tell(&self, task: &mut StreamTask, headers: &[u8], out: &[u8]) {
+        task.wire.send(&self.request.reply, None, headers, out);
+        audit::answered(&mut task.wire, &self.account, &self.request, out);
     }
 
     fn parse<T: json::GoFields + Default>(&self, root: &'static str) -> Result<T, ApiError> {

@@ -22,13 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Answers a request that the stream's leader forwarded. Called at the server that serves `consumer`.
 pub(in crate::jetstream) fn answer(
-    owner: &mut StreamTask,
+    task: &mut StreamTask,
     account: &Arc<JsAccount>,
     consumer: &str,
     rest: String,
     body: Vec<u8>,
 ) -> Option<String> {
-    owner.group.consumers().lookup(consumer)?;
+    task.group.consumers().lookup(consumer)?;
     let call = ApiCall::parse(&rest)?;
     let (kind, is_unpin) = (call.response(), matches!(call, ApiCall::ConsumerUnpin { .. }));
     let asked = Asked {
@@ -37,9 +37,9 @@ pub(in crate::jetstream) fn answer(
         kind,
     };
     let done = if is_unpin {
-        asked.consumer_unpin(owner, consumer)
+        asked.consumer_unpin(task, consumer)
     } else {
-        asked.consumer_info(owner, consumer)
+        asked.consumer_info(task, consumer)
     };
     let out = done.unwrap_or_else(|error| asked.refusal(&error));
     String::from_utf8(out).ok()
@@ -47,24 +47,24 @@ pub(in crate::jetstream) fn answer(
 
 /// Names and infos of consumers served here, for lists.
 pub(in crate::jetstream) fn infos(
-    owner: &mut StreamTask,
+    task: &mut StreamTask,
     group: &MetaGroup,
     names: &[String],
 ) -> Vec<(String, String)> {
     let info = |name: &String| {
-        let id = owner.group.consumers().lookup(name)?;
-        let info = list_info(owner, group, id)?;
+        let id = task.group.consumers().lookup(name)?;
+        let info = list_info(task, group, id)?;
         Some((name.clone(), String::from_utf8(info).ok()?))
     };
     names.iter().filter_map(info).collect()
 }
 
 /// Info on a consumer for lists, with the stored configuration.
-fn list_info(owner: &mut StreamTask, group: &MetaGroup, id: u32) -> Option<Vec<u8>> {
-    let mut info = owner.group.consumer_info(id, clock::now())?;
+fn list_info(task: &mut StreamTask, group: &MetaGroup, id: u32) -> Option<Vec<u8>> {
+    let mut info = task.group.consumer_info(id, clock::now())?;
     versioning::clear_shown(&mut info.config.metadata);
-    let served_by = owner.served_by(id);
-    Some(json::to_vec(&group.consumer(&owner.stream, info, served_by)))
+    let served_by = task.served_by(id);
+    Some(json::to_vec(&group.consumer(&task.stream, info, served_by)))
 }
 
 impl Asked {
@@ -72,18 +72,18 @@ impl Asked {
     /// the request if this server serves the consumer.
     pub(super) fn pass_on(
         self,
-        owner: &mut StreamTask,
+        task: &mut StreamTask,
         id: u32,
         alone: impl FnOnce(Self, &mut StreamTask) + Send + 'static,
     ) -> Option<Self> {
-        let ServedBy::Server(server) = owner.served_by(id) else {
+        let ServedBy::Server(server) = task.served_by(id) else {
             return Some(self);
         };
         let group = self.account.jetstream.group().cloned();
-        let (Some(group), Some(number)) = (group, owner.group_number()) else {
+        let (Some(group), Some(number)) = (group, task.group_number()) else {
             return Some(self);
         };
-        let consumers = owner.group.consumers();
+        let consumers = task.group.consumers();
         let question = Question::Consumer {
             group: number,
             consumer: consumers.get(id).map(|c| c.name().to_owned()).unwrap_or_default(),
@@ -92,12 +92,12 @@ impl Asked {
                 String::from_utf8_lossy(&self.request.body).into_owned(),
             ),
         };
-        let stream = Arc::clone(&owner.stream);
+        let stream = Arc::clone(&task.stream);
         tokio::spawn(async move {
             let answer = timeout(PATIENCE, group.ask::<Option<String>>(server, &question)).await;
-            stream.call(move |owner| match answer.ok().flatten().flatten() {
-                Some(text) => self.tell(owner, &[], text.as_bytes()),
-                None => alone(self, owner),
+            stream.call(move |task| match answer.ok().flatten().flatten() {
+                Some(text) => self.tell(task, &[], text.as_bytes()),
+                None => alone(self, task),
             });
         });
         None
@@ -111,38 +111,38 @@ impl Asked {
     }
 
     /// Answers CONSUMER.INFO.
-    pub(super) fn info_of_consumer(self, owner: &mut StreamTask, name: String) {
+    pub(super) fn info_of_consumer(self, task: &mut StreamTask, name: String) {
         let wanted = name.clone();
-        let alone = move |asked: Self, owner: &mut StreamTask| {
-            let done = asked.consumer_info(owner, &wanted);
-            asked.finish(owner, done);
+        let alone = move |asked: Self, task: &mut StreamTask| {
+            let done = asked.consumer_info(task, &wanted);
+            asked.finish(task, done);
         };
-        let passed = match owner.group.consumers().lookup(&name) {
-            Some(id) => self.pass_on(owner, id, alone),
+        let passed = match task.group.consumers().lookup(&name) {
+            Some(id) => self.pass_on(task, id, alone),
             None => Some(self),
         };
         if let Some(asked) = passed {
-            let done = asked.consumer_info(owner, &name);
-            asked.finish(owner, done);
+            let done = asked.consumer_info(task, &name);
+            asked.finish(task, done);
         }
     }
 
     /// Removes a consumer's pin. As on nats-server, nobody answers if the serving server is away.
-    pub(super) fn unpin_consumer(self, owner: &mut StreamTask, name: &str) {
-        let passed = match owner.group.consumers().lookup(name) {
-            Some(id) => self.pass_on(owner, id, |_, _| {}),
+    pub(super) fn unpin_consumer(self, task: &mut StreamTask, name: &str) {
+        let passed = match task.group.consumers().lookup(name) {
+            Some(id) => self.pass_on(task, id, |_, _| {}),
             None => Some(self),
         };
         if let Some(asked) = passed {
-            let done = asked.consumer_unpin(owner, name);
-            asked.finish(owner, done);
+            let done = asked.consumer_unpin(task, name);
+            asked.finish(task, done);
         }
     }
 
     /// Answers with a page of consumers, including those served elsewhere.
     pub(super) fn list_with_others(
         self,
-        owner: &mut StreamTask,
+        task: &mut StreamTask,
         group: &Arc<MetaGroup>,
         at: Page,
         ids: &[u32],
@@ -150,20 +150,20 @@ impl Asked {
         let mut found: BTreeMap<String, String> = BTreeMap::new();
         let mut elsewhere: BTreeMap<ServerId, Vec<String>> = BTreeMap::new();
         for id in ids {
-            let Some(name) = owner.group.consumers().get(*id).map(|c| c.name().to_owned()) else {
+            let Some(name) = task.group.consumers().get(*id).map(|c| c.name().to_owned()) else {
                 continue;
             };
-            if let ServedBy::Server(server) = owner.served_by(*id) {
+            if let ServedBy::Server(server) = task.served_by(*id) {
                 elsewhere.entry(server).or_default().push(name.clone());
             }
-            let info = list_info(owner, group, *id).and_then(|info| String::from_utf8(info).ok());
+            let info = list_info(task, group, *id).and_then(|info| String::from_utf8(info).ok());
             found.extend(info.map(|info| (name, info)));
         }
         if elsewhere.is_empty() {
-            return self.finish(owner, Ok(self.listed(&at, &found)));
+            return self.finish(task, Ok(self.listed(&at, &found)));
         }
-        let (group, stream) = (Arc::clone(group), Arc::clone(&owner.stream));
-        let Some(number) = owner.group_number() else {
+        let (group, stream) = (Arc::clone(group), Arc::clone(&task.stream));
+        let Some(number) = task.group_number() else {
             return;
         };
         tokio::spawn(async move {
@@ -176,7 +176,7 @@ impl Asked {
             });
             found.extend(join_all(asked).await.into_iter().flatten());
             let out = self.listed(&at, &found);
-            stream.call(move |owner| self.tell(owner, &[], &out));
+            stream.call(move |task| self.tell(task, &[], &out));
         });
     }
 }

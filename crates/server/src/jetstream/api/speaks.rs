@@ -133,7 +133,7 @@ impl ApiTask {
                     request: request.clone(),
                     kind: call.response(),
                 };
-                let answer = move |owner: &mut StreamTask| asked.answer_from_replica(&handed, owner);
+                let answer = move |task: &mut StreamTask| asked.answer_from_replica(&handed, task);
                 after_leaders(&group, move || stream.call(answer));
             }
         }

@@ -61,7 +61,7 @@ impl ApiTask {
         }
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let mut info = stream
-            .ask(|owner| owner.group.info(clock::now()))
+            .ask(|task| task.group.info(clock::now()))
             .await
             .ok_or(errors::STREAM_NOT_FOUND)?;
         // nats-server omits the domain here.
@@ -119,11 +119,11 @@ impl ApiTask {
 }
 
 impl Asked {
-    pub(super) fn stream_info(&self, owner: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
+    pub(super) fn stream_info(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let wanted: StreamInfoRequest = self.parse("JSApiStreamInfoRequest")?;
-        let mut info = owner.group.info(clock::now());
+        let mut info = task.group.info(clock::now());
         if wanted.deleted_details {
-            let runs = owner.group.store().deleted(DELETED_MAX);
+            let runs = task.group.store().deleted(DELETED_MAX);
             info.state.deleted = runs
                 .iter()
                 .flat_map(|(first, count)| first.0..first.0 + count)
@@ -142,7 +142,7 @@ impl Asked {
                     seen += 1;
                     ControlFlow::Continue(())
                 };
-                owner.group.store().subjects(&filter, &mut visit);
+                task.group.store().subjects(&filter, &mut visit);
             }
             if seen > 0 {
                 at = Page {
@@ -155,9 +155,9 @@ impl Asked {
         let mut out = Vec::new();
         let jetstream = &self.account.jetstream;
         if let Some(group) = jetstream.group() {
-            let of = group.of_stream(group.held.group_of(&owner.stream).unwrap_or_default());
+            let of = group.of_stream(group.held.group_of(&task.stream).unwrap_or_default());
             let near = self.request.cluster.as_deref();
-            info.alternates = group.alternates(&self.account.account.name, &owner.stream.name, near);
+            info.alternates = group.alternates(&self.account.account.name, &task.stream.name, near);
             for alternate in &mut info.alternates {
                 alternate.domain.clone_from(&info.domain);
             }
@@ -172,9 +172,9 @@ impl Asked {
         Ok(out)
     }
 
-    pub(super) fn purge(self, owner: &mut StreamTask) {
+    pub(super) fn purge(self, task: &mut StreamTask) {
         let command = wanted_purge(&self.request, self.account.strict()).and_then(|wanted| {
-            owner.group.check_purge()?;
+            task.group.check_purge()?;
             // A purge with filter `>` counts as one without, which may move the stream's end.
             let filter = if wanted.filter == ">" {
                 String::new()
@@ -189,9 +189,9 @@ impl Asked {
         });
         let command = match command {
             Ok(command) => command,
-            Err(error) => return self.finish(owner, Err(error)),
+            Err(error) => return self.finish(task, Err(error)),
         };
-        owner.propose(command, move |owner, outcome| {
+        task.propose(command, move |task, outcome| {
             let done = match outcome {
                 Outcome::Purged(count) => {
                     let mut out = Vec::new();
@@ -201,7 +201,7 @@ impl Asked {
                 Outcome::Failed(why) => Err(errors::stream_purge_failed(why)),
                 _ => Err(errors::STREAM_NOT_FOUND),
             };
-            self.finish(owner, done);
+            self.finish(task, done);
         });
     }
 }

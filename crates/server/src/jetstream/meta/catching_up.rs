@@ -156,7 +156,7 @@ pub(super) async fn catch_up(
 ) -> Result<(), String> {
     let stream = &replica.stream;
     let ended = "the stream has ended";
-    let begun = stream.ask(move |owner| owner.begin_copy(lack)).await;
+    let begun = stream.ask(move |task| task.begin_copy(lack)).await;
     let Some((old, whole)) = begun.ok_or(ended)? else {
         return Ok(());
     };
@@ -189,7 +189,7 @@ pub(super) async fn catch_up(
     );
     let trimmed = head.clone();
     stream
-        .ask(move |owner| owner.trim(&trimmed, have))
+        .ask(move |task| task.trim(&trimmed, have))
         .await
         .ok_or(ended)?;
     let mut from = have.0 + 1;
@@ -197,12 +197,12 @@ pub(super) async fn catch_up(
         let piece = loan.messages(from).await.map_err(|e| e.to_string())?;
         from = piece.next;
         stream
-            .ask(move |owner| owner.add(piece.runs))
+            .ask(move |task| task.add(piece.runs))
             .await
             .ok_or(ended)??;
     }
     stream
-        .ask(move |owner| owner.take_over(&head))
+        .ask(move |task| task.take_over(&head))
         .await
         .ok_or(ended)??;
     saved(|| stream.ask(StreamTask::is_copy_saved)).await?;

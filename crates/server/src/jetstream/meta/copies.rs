@@ -142,6 +142,6 @@ impl MetaGroup {
             return self.pin_list();
         }
         let (replica, have, is_whole) = (self.held.get(want.group)?, Seq(want.have), want.is_whole);
-        replica.stream.ask(move |owner| owner.pin(have, is_whole)).await?
+        replica.stream.ask(move |task| task.pin(have, is_whole)).await?
     }
 }

@@ -387,9 +387,9 @@ impl MetaGroup {
 
 /// Information about a stream, in the form of lists.
 pub(super) async fn listed(meta: &MetaGroup, group: u64, stream: &Stream) -> Option<Vec<u8>> {
-    let info = stream.ask_read(|owner| {
-        let mut info = owner.group.info(clock::now());
-        info.config = owner.group.stream().config().clone();
+    let info = stream.ask_read(|task| {
+        let mut info = task.group.info(clock::now());
+        info.config = task.group.stream().config().clone();
         info
     });
     let info = InGroup::new(info.await?, &meta.of_stream(group));
@@ -403,7 +403,7 @@ pub(super) async fn answer(
     stream: &Stream,
     change: Changed,
 ) -> Option<Vec<u8>> {
-    let mut info = stream.ask(|owner| owner.group.info(clock::now())).await?;
+    let mut info = stream.ask(|task| task.group.info(clock::now())).await?;
     if matches!(change, Changed::Created | Changed::Existing) {
         // nats-server does not say here which domain it is in.
         info.domain.clear();

@@ -439,7 +439,7 @@ impl MetaGroup {
         let config: StreamConfig = json::from_slice(config.as_bytes()).ok()?;
         let checked = replica
             .stream
-            .ask(move |owner| owner.group.check_consumers(&config))
+            .ask(move |task| task.group.check_consumers(&config))
             .await?;
         let told = |error: ApiError| {
             let mut out = Vec::new();

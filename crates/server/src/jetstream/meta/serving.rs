@@ -42,7 +42,7 @@ impl MetaGroup {
                 let led = group.and_then(|group| group.held.get(number).filter(Replica::leads));
                 let led = led.ok_or_else(|| io::Error::other("the stream is not led from here"))?;
                 led.stream
-                    .call(move |owner| owner.take_report(from, body.get(8..).unwrap_or_default()));
+                    .call(move |task| task.take_report(from, body.get(8..).unwrap_or_default()));
                 Ok(Bytes::new())
             })
         };
@@ -59,7 +59,7 @@ impl MetaGroup {
     ) -> Option<String> {
         let Replica { stream, account, .. } = self.held.get(group)?;
         let body = body.into_bytes();
-        let told = stream.ask(move |owner| api::answer_served(owner, &account, &consumer, rest, body));
+        let told = stream.ask(move |task| api::answer_served(task, &account, &consumer, rest, body));
         told.await.flatten()
     }
 
@@ -76,9 +76,9 @@ impl MetaGroup {
             return Vec::new();
         };
         let account = Arc::clone(&replica.account);
-        let infos = replica.stream.ask(move |owner| {
+        let infos = replica.stream.ask(move |task| {
             let meta = account.jetstream.group().cloned();
-            meta.map(|meta| api::infos_served(owner, &meta, &names))
+            meta.map(|meta| api::infos_served(task, &meta, &names))
         });
         infos.await.flatten().unwrap_or_default()
     }
@@ -102,7 +102,7 @@ impl MetaGroup {
             let there: Vec<ServerId> = there.map(|peer| peer.id).collect();
             replica
                 .stream
-                .call(move |owner| owner.recall(|id| there.contains(&id)));
+                .call(move |task| task.recall(|id| there.contains(&id)));
         }
     }
 }

@@ -253,7 +253,7 @@ impl Node {
     }
 
     async fn digest(&self) -> Option<(u64, u64)> {
-        let look = |owner: &mut StreamTask| (owner.group.state().last_seq, owner.group.digest());
+        let look = |task: &mut StreamTask| (task.group.state().last_seq, task.group.digest());
         self.stream()?.ask(look).await
     }
 }

@@ -34,16 +34,16 @@ impl StreamTask {
         then: impl FnOnce(&mut Self, Outcome) + Send + 'static,
     ) {
         self.creations.under_way = true;
-        self.propose(command, move |owner, outcome| {
-            owner.creations.under_way = false;
-            then(owner, outcome);
+        self.propose(command, move |task, outcome| {
+            task.creations.under_way = false;
+            then(task, outcome);
             // The answer is flushed before the round sends messages: clients set limits and names between the answer
             // and the first message.
-            owner.wire.lane.flush();
-            while !owner.creations.under_way
-                && let Some(next) = owner.creations.waiting.pop_front()
+            task.wire.lane.flush();
+            while !task.creations.under_way
+                && let Some(next) = task.creations.waiting.pop_front()
             {
-                next(owner);
+                next(task);
             }
         });
     }

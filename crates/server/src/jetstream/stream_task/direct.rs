@@ -32,12 +32,12 @@ impl StreamTask {
     }
 }
 
-fn status(owner: &mut StreamTask, reply: &[u8], line: &str) {
+fn status(task: &mut StreamTask, reply: &[u8], line: &str) {
     let block = format!("NATS/1.0 {line}\r\n\r\n");
-    owner.wire.send(reply, None, block.as_bytes(), &[]);
+    task.wire.send(reply, None, block.as_bytes(), &[]);
 }
 
-fn answer(owner: &mut StreamTask, subject: &[u8], body: &[u8]) -> Result<(Answer, bool), direct::Status> {
+fn answer(task: &mut StreamTask, subject: &[u8], body: &[u8]) -> Result<(Answer, bool), direct::Status> {
     let mut wanted: MsgGet = if body.is_empty() {
         if subject.is_empty() {
             return Err(direct::EMPTY_REQUEST);
@@ -58,33 +58,33 @@ fn answer(owner: &mut StreamTask, subject: &[u8], body: &[u8]) -> Result<(Answer
         wanted.last_by_subj = String::from_utf8_lossy(subject).into_owned();
     }
     direct::check(&wanted)?;
-    let most = owner.wire.host.options().limits.max_pending_bytes as u64;
-    let found = direct::answer(owner.group.store(), &wanted, most)?;
+    let most = task.wire.host.options().limits.max_pending_bytes as u64;
+    let found = direct::answer(task.group.store(), &wanted, most)?;
     // Answers for several subjects always have headers.
     Ok((found, wanted.no_hdr && wanted.multi_last.is_empty()))
 }
 
-fn one(owner: &mut StreamTask, reply: &[u8], message: &Message, batch: Option<(u64, u64)>, no_headers: bool) {
-    let name = owner.stream.name.clone();
+fn one(task: &mut StreamTask, reply: &[u8], message: &Message, batch: Option<(u64, u64)>, no_headers: bool) {
+    let name = task.stream.name.clone();
     let headers = if no_headers {
         Vec::new()
     } else {
         direct::headers(&name, message, batch)
     };
-    owner.wire.send(reply, None, &headers, message.payload());
+    task.wire.send(reply, None, &headers, message.payload());
 }
 
-fn several(owner: &mut StreamTask, reply: &[u8], many: &Many, no_headers: bool) {
+fn several(task: &mut StreamTask, reply: &[u8], many: &Many, no_headers: bool) {
     // As on nats-server, each header counts the messages still to come.
     let counted = many.pending + many.messages.len() as u64;
     let mut left = counted;
     let mut last = 0;
     for message in &many.messages {
         left -= 1;
-        one(owner, reply, message, Some((left, last)), no_headers);
+        one(task, reply, message, Some((left, last)), no_headers);
         last = message.seq().0;
     }
     let pending = if no_headers { counted } else { left };
     let end = direct::end_of_batch(many, pending);
-    owner.wire.send(reply, None, end.as_bytes(), &[]);
+    task.wire.send(reply, None, end.as_bytes(), &[]);
 }

@@ -296,7 +296,7 @@ impl StreamTask {
                 old.stop().await;
             }
             let started = reach::start(network.as_ref(), &stream, log, mark, life).await;
-            stream.call(move |owner| owner.take_member(started));
+            stream.call(move |task| task.take_member(started));
         });
     }
 

@@ -40,7 +40,7 @@ struct State {
     /// Something waits to be written; whether it is being written.
     waits: bool,
     is_writing: bool,
-    /// Whether the disk has lost or changed anything that was synced. A power cut alone does not, and no store may say so.
+    /// Whether the disk itself has failed. After power cuts alone no store may report damage.
     is_harmed: bool,
     /// Votes in files of their own, by group: the mistake that the one queue is there to prevent.
     votes: BTreeMap<u64, Vote>,
@@ -212,6 +212,7 @@ impl ServerDisk {
 
     /// Fails the next sync; its data stay in doubt for ever.
     pub(crate) fn fail_sync(&self) {
+        self.state.lock().is_harmed = true;
         self.state.lock().disk.set_faults(Faults {
             fail_sync_from: Some(0),
             ..Faults::default()

@@ -90,7 +90,7 @@ fn an_account_that_is_added_server_by_server_has_streams_on_all() -> Outcome {
         for port in &ports {
             servers.push(Server::with_config(&config(*port, "")).await?);
         }
-        natterjack_tests::led(&servers[0]).await?;
+        led(&servers[0]).await?;
         for (server, port) in servers.iter_mut().zip(&ports) {
             server
                 .reload(&config(

@@ -1,6 +1,7 @@
 //! Servers whose disks lost something, or missed that streams went: replicas are made anew from the others, which go on meanwhile,
 //! and what no stream needs is removed.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -177,25 +178,33 @@ fn the_only_replica_goes_on_without_its_checkpoints_and_keeps_its_segments() -> 
     })
 }
 
+/// Each server in turn, since the one that would found a new cluster took its empty store for a new one.
 #[test]
 fn the_loss_of_the_only_replica_is_reported() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
-        let made = api(&servers[0].client().await?, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
-        assert!(made.get("error").is_none(), "{made}");
-        let at = (follower(&servers, "S").await? + 2) % 3;
-        fill(&servers[at].jetstream().await?, "S", 1..=3).await?;
-        servers[at].interrupt().await?;
-        // With the journal, since a short stream is replayed from it.
-        lose(&jetstream_folder(&servers[at]))?;
-        servers[at].restart().await?;
-        let server = &servers[at];
-        says(server, "no other server has the stream").await?;
-        eventually("an ill server", SOON, || async {
-            let page = server.page("/healthz").await?;
-            Ok(page.contains("messages may be lost").then_some(()))
-        })
-        .await
+        let client = servers[0].client().await?;
+        let mut holders = BTreeSet::new();
+        for name in ["A", "B", "C"] {
+            let config = json!({ "name": name }).to_string();
+            let made = api(&client, &format!("STREAM.CREATE.{name}"), &config).await?;
+            holders.extend(made["cluster"]["leader"].as_str().map(str::to_owned));
+        }
+        assert_eq!(holders.len(), 3, "{holders:?}");
+        for server in &mut servers {
+            server.interrupt().await?;
+            // With the journal, since a short stream is replayed from it.
+            lose(&jetstream_folder(server))?;
+            server.restart().await?;
+            let server = &*server;
+            says(server, "no other server has the stream").await?;
+            eventually("an ill server", SOON, || async {
+                let page = server.page("/healthz").await?;
+                Ok(page.contains("messages may be lost").then_some(()))
+            })
+            .await?;
+        }
+        Ok(())
     })
 }
 

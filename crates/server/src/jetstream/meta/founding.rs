@@ -173,16 +173,21 @@ pub(super) async fn look_after(group: Weak<MetaGroup>) {
 
 /// Makes the group if all of `servers` see the same servers and belong to no other one.
 async fn found(group: &Arc<MetaGroup>, servers: &BTreeSet<ServerId>) {
-    let question = Question::Found {
+    let found = Question::Found {
         servers: servers.clone(),
     };
-    let answers = servers.iter().map(|server| group.ask::<bool>(*server, &question));
-    if !join_all(answers)
-        .await
-        .into_iter()
-        .all(|joins| joins.unwrap_or(false))
-    {
-        return;
+    let begin = Question::Begin {
+        servers: servers.clone(),
+    };
+    for question in [found, begin] {
+        let answers = servers.iter().map(|server| group.ask::<bool>(*server, &question));
+        if !join_all(answers)
+            .await
+            .into_iter()
+            .all(|joins| joins == Some(true))
+        {
+            return;
+        }
     }
     tracing::info!("JetStream cluster bootstrapping");
     let voters = Members::voting(servers.iter().copied().take(VOTERS_MAX));

@@ -211,7 +211,10 @@ impl MetaGroup {
     /// Notes the end of the list at a time when this server had all its data again: replicas that come later are new.
     pub(super) fn note_doubts(&self) {
         if self.lost_upto.load(Ordering::Relaxed) == u64::MAX && !self.status().doubts {
-            self.lost_upto.store(*self.applied.borrow(), Ordering::Relaxed);
+            // The end of the log, since entries may still wait to be applied.
+            let last = self.log.extent().last.map_or(0, |at| at.index.0);
+            self.lost_upto
+                .store(last.max(*self.applied.borrow()), Ordering::Relaxed);
         }
     }
 

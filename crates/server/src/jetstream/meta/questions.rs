@@ -44,6 +44,11 @@ pub(crate) enum Question {
         /// The servers.
         servers: BTreeSet<ServerId>,
     },
+    /// All of these servers have said so. Does it still? A `bool`.
+    Begin {
+        /// The servers.
+        servers: BTreeSet<ServerId>,
+    },
     /// Which servers has its group? `BTreeSet<ServerId>`, empty before there is one.
     Members,
     /// Tells whoever made or changed a stream all about it, as its leader, once the stream is as the list has it: what was told, an
@@ -286,6 +291,7 @@ impl MetaGroup {
         use serde_json::to_vec;
         match question {
             Question::Found { servers } => to_vec(&self.joins(from, &servers)),
+            Question::Begin { servers } => to_vec(&self.begins_with(from, &servers)),
             Question::Members => to_vec(&self.status().members.all()),
             Question::Served {
                 account,
@@ -387,7 +393,13 @@ impl MetaGroup {
     /// Whether this server belongs to a group of `servers` that is about to be made.
     fn joins(&self, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
         let is_new = self.status().members.voters.iter().all(BTreeSet::is_empty);
-        let joins = is_new && self.memory.joins(from, servers, &seen(&self.peers.all()));
+        is_new && self.memory.joins(from, servers, &seen(&self.peers.all()))
+    }
+
+    /// The same once all of `servers` have agreed. Only then is an empty store known to be new: a server that has lost its
+    /// disk agrees too, and may even be the one that asks.
+    fn begins_with(&self, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
+        let joins = self.joins(from, servers);
         if joins {
             self.begins();
         }

@@ -1,6 +1,7 @@
 //! Has a server hold the streams that are placed on it, and heals its replicas: as the server's reconciler does, one job at a
 //! time for each stream.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -107,9 +108,15 @@ fn is_free(world: &World, me: ServerId, group: u64) -> bool {
         })
 }
 
-async fn hand_over(world: &World, me: ServerId, group: u64) -> Result<(), String> {
+/// Has another of `servers` lead.
+async fn hand_over(
+    world: &World,
+    me: ServerId,
+    group: u64,
+    servers: BTreeSet<ServerId>,
+) -> Result<(), String> {
     let member = world.member(me, group).ok_or("it has no member")?;
-    let others = member.status().members.all().into_iter().filter(|id| *id != me);
+    let others = servers.into_iter().filter(|id| *id != me);
     for other in others {
         if world.network().connects(me, other) && member.transfer(other).await.is_ok() {
             return Ok(());
@@ -125,7 +132,7 @@ async fn place(world: &World, me: ServerId, group: u64) -> Result<(), String> {
         // A member that stays takes this server out of the group.
         let members = member.status().members;
         if wanted.iter().any(|id| members.is_voter(*id)) {
-            return hand_over(world, me, group).await;
+            return hand_over(world, me, group, wanted).await;
         }
         wanted.insert(me);
     }
@@ -155,7 +162,7 @@ async fn replace(world: &World, me: ServerId, group: u64) -> Result<(), String> 
 async fn mend(world: &World, me: ServerId, group: u64) -> Result<(), String> {
     let leads = world.with(me, group, |site, _| site.replica.leads().is_some());
     if leads == Some(true) {
-        return hand_over(world, me, group).await;
+        return hand_over(world, me, group, SERVERS.into()).await;
     }
     let Some(member) = world.member(me, group) else {
         return Ok(());

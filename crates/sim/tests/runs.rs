@@ -24,6 +24,12 @@ fn power_cuts_alone_damage_no_replica() {
     assert_eq!(run(211, false).broken, None);
 }
 
+/// Two servers that a stream was leaving handed its leadership to each other for ever.
+#[test]
+fn a_move_of_two_replicas_ends() {
+    assert_eq!(run(1390, false).broken, None);
+}
+
 /// A server whose journal had failed a sync started its members anew, and they told the leader that they had entries which
 /// were in memory only. With the leader gone, acknowledged messages were gone too.
 #[test]

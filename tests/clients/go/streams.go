@@ -144,10 +144,14 @@ func copies(b *bench) {
 	same(jetstream.KeyValuePurge, (<-resumed.Updates()).Operation())
 	must(resumed.Stop())
 	same(1, len(got(origin.History(b.ctx, "a.1"))))
+	// History would wait for ever for a marker that expires after its consumer has counted it.
+	stream := got(b.js.Stream(b.ctx, "KV_origin"))
 	eventually("the end of the marker", soon, func() bool {
-		_, err := origin.History(b.ctx, "a.1")
-		return errors.Is(err, jetstream.ErrKeyNotFound)
+		_, err := stream.GetLastMsgForSubject(b.ctx, "$KV.origin.a.1")
+		return errors.Is(err, jetstream.ErrMsgNotFound)
 	})
+	_, err := origin.History(b.ctx, "a.1")
+	same(true, errors.Is(err, jetstream.ErrKeyNotFound))
 	same(2, len(got(origin.Keys(b.ctx))))
 }
 

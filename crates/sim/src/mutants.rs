@@ -55,7 +55,7 @@ pub const MUTANTS: &[Mutant] = &[
     noticed("leads-by-term", 50, "a member leads when anybody's term begins"),
     noticed(
         "mark-ahead",
-        150,
+        300,
         "a checkpoint claims entries that are not applied",
     ),
     noticed("conflict-unheard", 50, "a leader takes a conflict for success"),

@@ -269,16 +269,17 @@ impl World {
         let Some(incarnation) = self.incarnation(id) else {
             return;
         };
-        let stored = match self.disk(id).open(group) {
+        let mut stored = match self.disk(id).open(group) {
             Ok(stored) => stored,
             Err(error) => {
                 let why = format_args!("{id} cannot open its replica of group {group}: {error}");
                 return self.checks().note(why);
             }
         };
-        let is_known = stored.is_known;
+        let (is_known, placed) = (stored.is_known, self.placed(group));
+        // A stream that has moved may have been here before.
+        stored.is_known |= placed.maker.is_none();
         let (site, mark) = Site::open(id, spec, stored, self.clock(id), self.checks());
-        let placed = self.placed(group);
         let is_first = placed.maker == Some(id) && !is_known;
         let site = Arc::new(Mutex::new(site));
         let started = self.begin(id, &site, mark).await;
@@ -316,10 +317,17 @@ impl World {
             let site = site.lock();
             (site.number, Arc::clone(&site.storage), site.life)
         };
+        // Servers that the stream moves away from may have entries that no other has.
+        let mut servers = self.placed(group).servers;
+        servers.extend(
+            SERVERS
+                .iter()
+                .filter(|id| self.disk(**id).replicas().contains(&group)),
+        );
         let start = Start {
             me: id,
             mark,
-            servers: self.placed(group).servers,
+            servers,
         };
         let wire = Wire {
             from: id,

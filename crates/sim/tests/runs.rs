@@ -30,6 +30,15 @@ fn a_move_of_two_replicas_ends() {
     assert_eq!(run(1390, false).broken, None);
 }
 
+/// An empty replica elected a member that lacked committed entries: in seed 5930 on a server that the stream had left and
+/// came back to, in seed 6007 without asking a server that the stream was leaving.
+#[test]
+fn an_empty_replica_of_a_moved_stream_elects_no_member_that_lags() {
+    for seed in [5930, 6007] {
+        assert_eq!(run(seed, false).broken, None, "seed {seed}");
+    }
+}
+
 /// A server whose journal had failed a sync started its members anew, and they told the leader that they had entries which
 /// were in memory only. With the leader gone, acknowledged messages were gone too.
 #[test]

@@ -37,7 +37,7 @@ pub(crate) struct HostedStream {
     pub(crate) former: BTreeSet<ServerId>,
     /// Whether this server forms the group, because no server has data of the stream.
     pub(crate) is_new: bool,
-    /// Whether this server may have lost a replica: its local list is younger than the stream.
+    /// Whether this server may have had a replica: its local list is younger than the stream, or the stream has moved.
     pub(crate) is_suspect: bool,
     /// Whether the stream was created before JetStream started on this server.
     pub(crate) predates_start: bool,

@@ -238,7 +238,8 @@ async fn host(assigned: &Assigned, group: &MetaGroup, jetstream: &JetStream) -> 
         members: Members::voting(assigned.members.iter().copied()),
         former: former_servers(assigned, group).await,
         is_new: assigned.is_made_by(group.peers.me()),
-        is_suspect: group.may_have_lost(assigned.placed),
+        // A stream may move back to a server that removed its replica, whose vote a member that lags still counts.
+        is_suspect: group.may_have_lost(assigned.placed) || assigned.placed != assigned.group,
         predates_start: group.started_after(assigned.created),
     };
     let stream = account.host(replica).await?;

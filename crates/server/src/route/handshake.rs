@@ -265,7 +265,7 @@ impl Task {
         if !info.route_account.is_empty() {
             let name = &info.route_account;
             // A resolver may not have fetched a listed account yet.
-            let is_listed = self.cluster.live.load().accounts.contains(name);
+            let is_listed = self.cluster.current().accounts.contains(name);
             if !is_listed && self.server.accounts.get(name).is_none() {
                 let name = natterjack_proto::quote::quote(name.as_bytes());
                 return wrong(

@@ -64,10 +64,6 @@ struct Live {
     compression: Compression,
     /// Subjects for which other servers' interest is accepted.
     export: Arc<Permissions>,
-    /// Connections to each other server; 0 is one for everything.
-    pool_size: usize,
-    /// Accounts with a connection of their own, beside the system account.
-    accounts: Vec<String>,
 }
 
 impl Live {
@@ -80,8 +76,6 @@ impl Live {
                 subscribe: options.export.clone(),
                 ..Permissions::default()
             }),
-            pool_size: options.pool_size,
-            accounts: options.accounts.clone(),
         }
     }
 }
@@ -209,8 +203,8 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     let is_same = **cluster.import.load() == import
         && before.export == now.export
         && before.compression == now.compression
-        && before.pool_size == now.pool_size
-        && before.accounts == now.accounts;
+        && before.options.pool_size == now.options.pool_size
+        && before.options.accounts == now.options.accounts;
     if !is_same {
         cluster.import.store(Arc::new(import));
         cluster.members.lock().dedicate(dedicated(server, fresh));
@@ -251,7 +245,7 @@ impl Cluster {
 
     /// Configured connections to each other server; 0 is one for everything.
     pub(crate) fn pool_size(&self) -> usize {
-        self.live.load().pool_size
+        self.current().pool_size
     }
 
     /// Its name.
@@ -378,7 +372,7 @@ impl Cluster {
         info.compression = self.compression().name().into();
         (info.lnoc, info.lnocu) = (true, true);
         info.route_pool_size = i64::try_from(self.pool_size()).unwrap_or(0);
-        info.nj_accounts.clone_from(&self.live.load().accounts);
+        info.nj_accounts.clone_from(&options.accounts);
         if !options.no_advertise {
             info.connect_urls = server.own_connect_urls(local);
             info.ws_connect_urls = server.own_websocket_urls(local);

@@ -44,7 +44,7 @@ pub(crate) enum Question {
         /// The servers.
         servers: BTreeSet<ServerId>,
     },
-    /// All of these servers have said so. Does it still? A `bool`.
+    /// Asks again after all servers have agreed to [`Self::Found`]; a server that agrees trusts its empty store. A `bool`.
     Begin {
         /// The servers.
         servers: BTreeSet<ServerId>,
@@ -396,7 +396,7 @@ impl MetaGroup {
         is_new && self.memory.joins(from, servers, &seen(&self.peers.all()))
     }
 
-    /// The same once all of `servers` have agreed. Only then is an empty store known to be new: a server that has lost its
+    /// Joins the group once all of `servers` have agreed. Only then is an empty store known to be new: a server that has lost its
     /// disk agrees too, and may even be the one that asks.
     fn begins_with(&self, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
         let joins = self.joins(from, servers);

@@ -75,6 +75,7 @@ impl Replica {
                 group.replay(&Committed { index: at, body }, now, fx);
             }
             What::Blank { term, mine } => {
+                group.apply_empty(at);
                 let told = self.step_down(group, fx);
                 if mine {
                     group.forsake(fx);
@@ -83,7 +84,7 @@ impl Replica {
                 }
                 return told;
             }
-            What::Members(_) => {}
+            What::Members(_) => group.apply_empty(at),
         }
         Vec::new()
     }
@@ -137,5 +138,69 @@ impl Replica {
         let (flight, body) = (Flight(self.proposals), proposal.body.clone());
         group.proposed(LogIndex(flight.0), proposal);
         member.propose(term, body, flight);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use natterjack_jetstream::Silent;
+    use natterjack_jetstream::consumer::Names;
+    use natterjack_jsapi::GoTime;
+    use natterjack_jsapi::stream::StreamConfig;
+    use natterjack_store::{GroupId, OsDisk, Store, StoreOptions, StreamOptions};
+
+    use super::*;
+    use crate::member::Members;
+
+    const NOW: Now = Now::at(1);
+
+    fn follower(store: &Store, id: GroupId) -> (Replica, StreamGroup) {
+        let messages = store.create_stream(id, &StreamOptions::default()).unwrap().1;
+        let config = StreamConfig {
+            name: "S".into(),
+            ..StreamConfig::default()
+        };
+        let mut group = StreamGroup::new(config, GoTime(1), messages, Names::default());
+        (Replica::new(&mut group), group)
+    }
+
+    fn members() -> What {
+        What::Members(Members::voting([1, 2, 3]))
+    }
+
+    #[test]
+    fn a_copy_at_an_entry_without_a_body_agrees_with_its_source() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
+        let (mut replica, mut source) = follower(&store, GroupId(1));
+        let (_, mut copy) = follower(&store, GroupId(2));
+        let blank = What::Blank { term: 1, mine: false };
+        for (at, what) in [(LogIndex(1), blank), (LogIndex(2), members())] {
+            replica.apply(&mut source, at, what, NOW, &mut Silent);
+            assert!(copy.take_over(at, &source.checkpoint(), NOW));
+            assert_eq!(source.applied(), copy.applied());
+            assert_eq!(source.digest(), copy.digest());
+        }
+        store.shutdown();
+    }
+
+    #[test]
+    fn leaders_propose_the_first_config_until_an_entry_has_a_body() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::open(Arc::new(OsDisk), folder.path(), &StoreOptions::default()).unwrap();
+        let (mut replica, mut group) = follower(&store, GroupId(1));
+        let elected = |term| What::Blank { term, mine: true };
+        replica.apply(&mut group, LogIndex(1), members(), NOW, &mut Silent);
+        replica.apply(&mut group, LogIndex(2), elected(1), NOW, &mut Silent);
+        group.propose_first_config();
+        let config = What::Body(group.take_proposal(NOW).unwrap().body);
+        replica.step_down(&mut group, &mut Silent);
+        replica.apply(&mut group, LogIndex(3), config, NOW, &mut Silent);
+        replica.apply(&mut group, LogIndex(4), elected(2), NOW, &mut Silent);
+        group.propose_first_config();
+        assert!(group.take_proposal(NOW).is_none());
+        store.shutdown();
     }
 }

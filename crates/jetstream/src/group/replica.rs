@@ -24,6 +24,8 @@ pub(super) struct Replica {
     pub(super) changes_again: Vec<(u32, Vec<u8>)>,
     /// Consumers that it serves while another replica leads.
     pub(super) served: Served,
+    /// Last of the entries without a body that the log begins with.
+    empty_until: LogIndex,
 }
 
 impl StreamGroup {
@@ -60,6 +62,17 @@ impl StreamGroup {
         is_whole
     }
 
+    /// Applies entry `index`, which has no body: a term begins, or the members change. Copies and checkpoints are
+    /// taken at such entries too, so every replica must count them as applied.
+    pub fn apply_empty(&mut self, index: LogIndex) {
+        if let Some(replica) = &mut self.replica
+            && replica.empty_until == self.applied
+        {
+            replica.empty_until = index;
+        }
+        (self.applied, self.stream.applied) = (index, index);
+    }
+
     /// Whether this replica follows another one.
     #[must_use]
     pub fn is_following(&self) -> bool {
@@ -86,10 +99,14 @@ impl StreamGroup {
         self.restored(now);
     }
 
-    /// Has a new leader propose the configuration if its log has no entry yet. A replica without a checkpoint begins
-    /// with the stream's latest configuration, and would otherwise apply early entries under later limits.
+    /// Has a new leader propose the configuration if no entry of its log has a body. A replica without a checkpoint
+    /// begins with the stream's latest configuration, and would otherwise apply early entries under later limits.
     pub fn propose_first_config(&mut self) {
-        if self.applied == LogIndex(0) {
+        let empty_until = self
+            .replica
+            .as_ref()
+            .map_or(LogIndex(0), |replica| replica.empty_until);
+        if self.applied == empty_until {
             let config = Box::new(self.stream.config().clone());
             self.propose_in_order(&Command::Config(config), None);
         }

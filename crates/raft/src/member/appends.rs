@@ -201,7 +201,9 @@ mod tests {
 
     use super::*;
     use crate::member::body::{Body, Position, ServerId, Vote};
+    use crate::member::mark::Mark;
     use crate::member::network::Network;
+    use crate::member::reporter::Reporter;
     use crate::member::types::RaftEntry;
     use crate::member::wire::{Call, Reply, Request, Response};
 
@@ -273,6 +275,7 @@ mod tests {
                 replies: Arc::new(Mutex::new(given)),
             },
             everywhere: Arc::default(),
+            reporter: Arc::new(Reporter::new(1, None, Mark::default(), Box::new(drop))),
         };
         let connection = RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
         let requests_of_raft = stream::poll_fn(move |context| queue.poll_recv(context));

@@ -190,6 +190,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let network = Network {
             transport,
             everywhere: Arc::clone(&everywhere),
+            reporter: Arc::clone(&reporter),
         };
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
             .await
@@ -229,6 +230,18 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             body: Body::Entry(body),
             flight: Some(flight),
         });
+    }
+
+    /// Whether this member leads in `term`, and a quorum has said so too recently to have elected another. The driver's
+    /// state then has every acknowledged entry.
+    #[must_use]
+    pub fn has_lease(&self, term: u64) -> bool {
+        self.proposer.has_lease(term) && self.handed.load(Ordering::Relaxed) != term
+    }
+
+    /// Asks a quorum to renew [the lease](Self::has_lease), and waits for that for about half a second at most.
+    pub async fn renew_lease(&self) {
+        self.proposer.rouse().await;
     }
 
     /// Notes that the driver has applied all entries up to `at`.
@@ -352,9 +365,11 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                     // The leader has the next entries after all.
                     *self.lacks.lock() = None;
                 }
+                let committed = append.committed;
                 let request = append.into_raft::<Rt>()?;
                 let commit = request.leader_commit.map_or(0, |id| id.index.saturating_add(1));
-                self.leader_commit.fetch_max(commit, Ordering::Relaxed);
+                self.leader_commit
+                    .fetch_max(commit.max(committed), Ordering::Relaxed);
                 let answer = self.raft.append_entries(request).await;
                 self.has_heard.store(answer.is_ok(), Ordering::Relaxed);
                 Reply::appended(answer.map_err(|e| ended(&e))?)

@@ -20,6 +20,7 @@ use prost::Message;
 
 use super::appends::Appends;
 use super::body::ServerId;
+use super::reporter::Reporter;
 use super::types::{MemberTypes, RaftSnapshot, RaftVote};
 use super::wire::{Append, Ask, Call, Hand, Lacks, Reply, Request, Response};
 
@@ -64,6 +65,8 @@ pub(super) struct Network<T> {
     pub(super) transport: T,
     /// Last entry that all members have, sent to followers.
     pub(super) everywhere: Arc<AtomicU64>,
+    /// Knows the last committed entry, which followers get too.
+    pub(super) reporter: Arc<Reporter>,
 }
 
 /// Connection to one member.
@@ -72,6 +75,7 @@ pub(super) struct Connection<T> {
     to: ServerId,
     transport: T,
     everywhere: Arc<AtomicU64>,
+    reporter: Arc<Reporter>,
 }
 
 impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Network<T> {
@@ -82,6 +86,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             to,
             transport: self.transport.clone(),
             everywhere: Arc::clone(&self.everywhere),
+            reporter: Arc::clone(&self.reporter),
         }
     }
 }
@@ -107,7 +112,8 @@ impl<T: Transport> Connection<T> {
 
     /// A request of openraft as it is sent.
     pub(super) fn encode<Rt: AsyncRuntime>(&self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Bytes {
-        let append = Append::of(request, self.everywhere.load(Ordering::Relaxed));
+        let committed = self.reporter.last_committed().map_or(0, |at| at.0);
+        let append = Append::of(request, self.everywhere.load(Ordering::Relaxed), committed);
         let call = Some(Call::Append(append));
         Request { call }.encode_to_vec().into()
     }

@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use openraft::raft::ClientWriteResult;
-use openraft::{AsyncRuntime, Instant as _, Raft};
+use openraft::{AsyncRuntime, Instant as _, Raft, RaftMetrics};
 use parking_lot::Mutex;
 
 use super::body::Body;
@@ -49,6 +49,13 @@ const fn refusal<Rt: AsyncRuntime>(error: &ClientWriteError<MemberTypes<Rt>>) ->
         },
         _ => Refusal::Unknown,
     }
+}
+
+/// Whether a quorum has answered a leader recently, or it needs no other member.
+fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>) -> bool {
+    let answered = metrics.last_quorum_acked.as_ref();
+    answered.is_some_and(|at| at.elapsed() < FRESH)
+        || metrics.membership_config.membership().voter_ids().count() == 1
 }
 
 /// Puts a message into the core's queue, which has ample room. If it is full the message is dropped, and its callback
@@ -102,9 +109,16 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
     fn is_heard(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let is_alone = || metrics.membership_config.membership().voter_ids().count() == 1;
-        let answered = metrics.last_quorum_acked.as_ref();
-        !metrics.state.is_leader() || answered.is_some_and(|at| at.elapsed() < FRESH) || is_alone()
+        !metrics.state.is_leader() || is_fresh(&metrics)
+    }
+
+    /// Whether the member leads in `term` with a recent answer of a quorum. A transfer of the leadership holds proposals, and
+    /// ends the lease early.
+    pub(super) fn has_lease(&self, term: u64) -> bool {
+        let is_held = self.held.lock().is_some();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        !is_held && metrics.state.is_leader() && metrics.current_term == term && is_fresh(&metrics)
     }
 
     /// Waits for a quorum's answer; `false` when the core has ended, and none will come.

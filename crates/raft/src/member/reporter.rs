@@ -237,6 +237,13 @@ impl Reporter {
         mark
     }
 
+    /// Last entry that was reported as committed, or applied before the member started.
+    pub(super) fn last_committed(&self) -> Option<LogIndex> {
+        let state = self.state.lock();
+        let last = state.unapplied.back().map(|entry| entry.at);
+        last.or(state.mark.at).map(|at| at.index)
+    }
+
     pub(super) fn leads(&self) -> Option<u64> {
         self.state.lock().leads
     }

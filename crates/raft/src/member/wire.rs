@@ -98,6 +98,10 @@ pub(super) struct Append {
     /// Last entry that all members have.
     #[prost(uint64, tag = "8")]
     pub(super) everywhere: u64,
+    /// Last committed entry when the request was sent. `commit` may be older: openraft makes a request first, and then
+    /// waits if the member was out of reach.
+    #[prost(uint64, tag = "9")]
+    pub(super) committed: u64,
 }
 
 /// Asks for a vote.
@@ -365,6 +369,7 @@ impl Append {
     pub(super) fn of<Rt: AsyncRuntime>(
         request: &AppendEntriesRequest<MemberTypes<Rt>>,
         everywhere: u64,
+        committed: u64,
     ) -> Self {
         let entry = |entry: &RaftEntry| {
             let LogId { term, index } = log_id(entry.log_id);
@@ -380,6 +385,7 @@ impl Append {
             commit: request.leader_commit.map(log_id),
             entries: request.entries.iter().map(entry).collect(),
             everywhere,
+            committed,
         }
     }
 

@@ -6,6 +6,7 @@ mod copied;
 mod creations;
 mod current;
 mod direct;
+mod lease;
 mod log;
 mod overload;
 mod part;
@@ -25,6 +26,7 @@ use tokio::time::timeout;
 
 use self::creations::Creations;
 use self::current::HeldGets;
+use self::lease::Unleased;
 pub(super) use self::log::Log;
 pub(super) use self::part::Part;
 use self::reads::Read;
@@ -57,6 +59,7 @@ pub(crate) struct StreamTask {
     next_ticket: u64,
     reads: VecDeque<Read>,
     held_gets: HeldGets,
+    unleased: Unleased,
     creations: Creations,
     /// Deliver subjects watched, by consumer.
     pub(super) watched: HashMap<u32, Vec<u8>>,
@@ -93,6 +96,7 @@ impl StreamTask {
             next_ticket: 1,
             reads: VecDeque::new(),
             held_gets: HeldGets::default(),
+            unleased: Unleased::default(),
             creations: Creations::default(),
             watched: HashMap::new(),
             upkeep_at: 0,

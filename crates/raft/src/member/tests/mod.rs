@@ -2,6 +2,7 @@
 
 mod disk;
 mod faults;
+mod reads;
 mod stores;
 mod world;
 

@@ -253,7 +253,9 @@ impl ApiTask {
             request: request.clone(),
             kind,
         };
-        if handed.is_read() {
+        if matches!(handed, StreamCall::GetMessage) {
+            stream.call(move |task| task.read_as_leader(move |task| asked.answer_aside(handed, task)));
+        } else if handed.is_read() {
             stream.read(move |task| asked.answer_aside(handed, task));
         } else {
             stream.call(move |task| asked.answer_aside(handed, task));

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::ids::{GroupId, LogIndex};
 use crate::journal::part::ReplicaHead;
-use crate::log::{Replay, Storage, StreamOptions};
+use crate::log::{MemberReplay, Replay, Storage, StreamOptions};
 use crate::member::{Found, Log, MemberLog};
 use crate::store::Store;
 use crate::traits::MsgStore;
@@ -109,8 +109,9 @@ impl Store {
         let found = self.find_member(id, was_alone);
         let is_purged = found.head.as_ref().is_some_and(|head| head.index > LogIndex(0));
         let journal = Replay {
-            is_member: true,
-            is_cut: found.is_damaged || is_purged,
+            member: Some(MemberReplay {
+                lacks_entries: found.is_damaged || is_purged,
+            }),
             ..Replay::default()
         };
         let mut opened = self.open_log(id, &on_disk(options), options.storage, journal)?;

@@ -378,7 +378,7 @@ impl Store {
             entries: self.recovered.lock().remove(&id).unwrap_or_default(),
             is_erased: self.erased.contains(&id),
             is_cut,
-            is_member: false,
+            member: None,
         };
         let opened = self.open_log(id, options, options.storage, journal)?;
         let group = self.new_group(id, opened.checkpoint, opened.entries);

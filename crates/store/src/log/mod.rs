@@ -50,7 +50,7 @@ use crate::worker::{Wake, Worker};
 use std::sync::Arc;
 
 pub(crate) use checkpoint::{Checkpoint, Copies, SegmentEntry};
-pub(crate) use open::{Opened, Replay, StreamFiles};
+pub(crate) use open::{MemberReplay, Opened, Replay, StreamFiles};
 pub(crate) use salvage::{Leftovers, read_loose, segments_in};
 pub use snapshot::Snapshot;
 

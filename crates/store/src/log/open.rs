@@ -33,10 +33,18 @@ pub(crate) struct Replay {
     pub(crate) entries: Vec<Waiting>,
     /// Whether some entries were emptied because a checkpoint covered them.
     pub(crate) is_erased: bool,
-    /// Whether messages after the last entry may be missing; for a replica, whether any of its entries may be.
+    /// Whether messages after the last entry may be missing. Never set for a replica, which gets later messages from its
+    /// log or its leader.
     pub(crate) is_cut: bool,
-    /// Whether the stream is a replica, whose log replays committed entries only.
-    pub(crate) is_member: bool,
+    /// Set if the stream is a replica, whose log replays committed entries only.
+    pub(crate) member: Option<MemberReplay>,
+}
+
+/// State of a replica's log in the journal.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemberReplay {
+    /// Whether any entry may be missing, because the log is damaged or was purged.
+    pub(crate) lacks_entries: bool,
 }
 
 /// A stream that was opened.
@@ -145,8 +153,8 @@ impl StreamLog {
         let (newest, is_healed) = log.read_checkpoint()?;
         let Some(checkpoint) = newest else {
             log.remove_runs(&Checkpoint::default())?;
-            if journal.is_member {
-                log.drop_segments(journal.is_cut)?;
+            if let Some(member) = journal.member {
+                log.drop_segments(member.lacks_entries)?;
                 return Ok(Opened {
                     log,
                     checkpoint: None,
@@ -169,8 +177,7 @@ impl StreamLog {
         let mut entries = journal.entries;
         entries.retain(|entry| entry.index > checkpoint.applied);
         if is_healed {
-            // A replica gets later messages from its log or its leader, never from segments.
-            entries = log.fill_gaps(entries, &checkpoint, journal.is_cut && !journal.is_member)?;
+            entries = log.fill_gaps(entries, &checkpoint, journal.is_cut)?;
         }
         log.replay_end = entries.last().map_or(checkpoint.applied, |e| e.index);
         Ok(Opened {
@@ -180,11 +187,11 @@ impl StreamLog {
         })
     }
 
-    /// Removes the segments of a replica without a checkpoint, whose log replays everything. If that log `is_cut` they
-    /// are quarantined instead: no other server may have their messages.
-    fn drop_segments(&self, is_cut: bool) -> io::Result<()> {
+    /// Removes the segments of a replica without a checkpoint, whose log replays everything. If that log `lacks_entries`
+    /// they are quarantined instead: no other server may have their messages.
+    fn drop_segments(&self, lacks_entries: bool) -> io::Result<()> {
         let none = Checkpoint::default();
-        if !is_cut {
+        if !lacks_entries {
             return self.remove_strays(&none);
         }
         for path in self.strays(&none)? {

@@ -130,7 +130,7 @@ impl MetaGroup {
         // unbounded: a member pauses while many of its events are not applied.
         let (sender, events) = mpsc::unbounded_channel();
         let applied = mark.at.map_or(0, |at| at.index.0);
-        let known_at_start = log.extent().last.map_or(0, |at| at.index.0).max(applied);
+        let known_at_start = end_of(&log, applied);
         let member = start_member(&peers, &log, mark, 0, sender.clone()).await?;
         let group = Arc::new(Self {
             host: Arc::clone(&jetstream.host),
@@ -212,9 +212,9 @@ impl MetaGroup {
     pub(super) fn note_doubts(&self) {
         if self.lost_upto.load(Ordering::Relaxed) == u64::MAX && !self.status().doubts {
             // The end of the log, since entries may still wait to be applied.
-            let last = self.log.extent().last.map_or(0, |at| at.index.0);
+            let applied = *self.applied.borrow();
             self.lost_upto
-                .store(last.max(*self.applied.borrow()), Ordering::Relaxed);
+                .store(end_of(&self.log, applied), Ordering::Relaxed);
         }
     }
 
@@ -471,6 +471,11 @@ impl MetaGroup {
         state.leader = leader;
         leader
     }
+}
+
+/// Index of the last entry of `log`, or `applied` if the saved list is ahead of the log.
+fn end_of(log: &JournalLog, applied: u64) -> u64 {
+    log.extent().last.map_or(0, |at| at.index.0).max(applied)
 }
 
 /// Starts a member that goes on behind `mark`, and passes its events on with the number of its life.

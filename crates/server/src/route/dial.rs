@@ -70,7 +70,9 @@ async fn admit(
     let pool_size = cluster.pool_size();
     let mut info = Vec::new();
     if cluster.tls.load().is_none() {
-        cluster.info(&server, stream.local_addr().ok()).encode(&mut info);
+        cluster
+            .info(&server, stream.local_addr().ok(), pool_size)
+            .encode(&mut info);
     }
     let at_ns = clock::mono();
     let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);

@@ -19,9 +19,7 @@ use crate::server_link::{Heard, Refused, level};
 impl Task {
     /// This server's INFO for the handshake.
     fn own_info(&self, local: Option<SocketAddr>) -> RouteInfo {
-        let mut info = self.cluster.info(&self.server, local);
-        info.route_pool_size = i64::try_from(self.pool_size).unwrap_or(0);
-        info
+        self.cluster.info(&self.server, local, self.pool_size)
     }
 
     /// Sends CONNECT from the dialling server, INFO from the accepting one.

@@ -342,8 +342,9 @@ impl Cluster {
         urls.into_iter().take(CONNECT_URLS_MAX).collect()
     }
 
-    /// This server's INFO for another one, which reaches it at `local`.
-    fn info(&self, server: &Server, local: Option<SocketAddr>) -> RouteInfo {
+    /// This server's INFO for another one, which reaches it at `local`. The caller names `pool_size`, since a handshake
+    /// keeps to one size during a reload.
+    fn info(&self, server: &Server, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
         let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
         let (name, options) = (self.name.lock().clone(), self.current());
         info.version = NATS_SERVER_VERSION.into();
@@ -371,7 +372,7 @@ impl Cluster {
         info.cluster_dynamic = name.is_dynamic;
         info.compression = self.compression().name().into();
         (info.lnoc, info.lnocu) = (true, true);
-        info.route_pool_size = i64::try_from(self.pool_size()).unwrap_or(0);
+        info.route_pool_size = i64::try_from(pool_size).unwrap_or(0);
         info.nj_accounts.clone_from(&options.accounts);
         if !options.no_advertise {
             info.connect_urls = server.own_connect_urls(local);
@@ -492,7 +493,7 @@ impl Cluster {
     /// Announces to all servers that this one will stop.
     pub(crate) fn say_farewell(&self, server: &Server) {
         let mut line = Vec::new();
-        self.info(server, None).encode(&mut line);
+        self.info(server, None, self.pool_size()).encode(&mut line);
         self.tell(&line);
     }
 

@@ -10,6 +10,16 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(crate) struct Server(natterjack_client::Server);
 
+/// Shows the end of the log if the test fails, since the files go with the server.
+impl Drop for Server {
+    #[expect(clippy::print_stderr, reason = "the test harness shows it with the failure")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("---- a server of this test\n{}", self.0.log());
+        }
+    }
+}
+
 impl Server {
     /// Starts a server with JetStream.
     pub(crate) fn start() -> Self {

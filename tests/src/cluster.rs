@@ -7,12 +7,14 @@ use serde_json::Value;
 use crate::{Options, Outcome, Server, api, eventually, free_ports, within};
 
 /// Longest time until a cluster has a leader.
-const LEADER_LIMIT: Duration = Duration::from_secs(20);
+const LEADER_LIMIT: Duration = Duration::from_secs(40);
 /// A leader answers requests within this time.
 const ANSWER_LIMIT: Duration = Duration::from_millis(500);
+/// Routes to each other server: the default pool, and one for the system account.
+const ROUTES_EACH: usize = 4;
 
-/// Starts `count` servers that know each other, called `n1` and so on, and waits until they have a leader. `more` is added to the
-/// configuration of each.
+/// Starts `count` servers that know each other, called `n1` and so on, and waits until all have their routes and have
+/// [`joined`]. `more` is added to the configuration of each.
 ///
 /// # Errors
 /// One does not start, or nobody leads in time.
@@ -43,8 +45,52 @@ pub async fn cluster_with(count: usize, more: &str, of_cluster: &str) -> Outcome
         };
         servers.push(Server::launch(options).await?);
     }
-    led(&servers[0]).await?;
+    for server in &servers {
+        eventually("all routes", LEADER_LIMIT, || async {
+            let routes = json(server, "/routez").await?;
+            Ok((routes["num_routes"] == ROUTES_EACH * (count - 1)).then_some(()))
+        })
+        .await?;
+    }
+    joined(&servers).await?;
     Ok(servers)
+}
+
+/// Waits until all `servers` are members of the meta group and reach its leader. A leader alone does not show that: two servers
+/// begin without a third that starts late, and refuse streams with three replicas until it has joined.
+///
+/// # Errors
+/// A server has no monitoring port, or does not join in time.
+pub async fn joined(servers: &[Server]) -> Outcome {
+    for server in servers {
+        eventually("all members", LEADER_LIMIT, || async {
+            let page = json(server, "/jsz").await?;
+            Ok((page["meta_cluster"]["cluster_size"] == servers.len()).then_some(()))
+        })
+        .await?;
+        healthy(server).await?;
+        led(server).await?;
+    }
+    Ok(())
+}
+
+/// Waits until `/healthz` of `server` has no complaint.
+///
+/// # Errors
+/// It has no monitoring port, or stays ill.
+pub async fn healthy(server: &Server) -> Outcome {
+    eventually("a healthy server", LEADER_LIMIT, || async {
+        let page = server.page("/healthz").await?;
+        Ok((page.split(' ').nth(1) == Some("200")).then_some(()))
+    })
+    .await
+}
+
+/// The body of a monitoring page.
+async fn json(server: &Server, path: &str) -> Outcome<Value> {
+    let page = server.page(path).await?;
+    let (_, body) = page.split_once("\r\n\r\n").ok_or("no head")?;
+    Ok(serde_json::from_str(body)?)
 }
 
 /// Starts one more server for the cluster of `servers`, called `n` and `number`. `more` is added to its configuration.
@@ -65,9 +111,7 @@ pub async fn newcomer(servers: &[Server], number: usize, more: &str) -> Outcome<
 /// No server says where its routes go.
 pub async fn newcomer_config(servers: &[Server], number: usize, more: &str) -> Outcome<String> {
     let first = servers.first().ok_or("no cluster")?;
-    let page = first.page("/varz").await?;
-    let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
-    let page: Value = serde_json::from_str(page)?;
+    let page = json(first, "/varz").await?;
     let port = page.pointer("/cluster/cluster_port").ok_or("no port")?;
     Ok(format!(
         "server_name: n{number}, http_port: -1\n{more}\n\

@@ -9,6 +9,7 @@ mod binary;
 mod certificates;
 mod cluster;
 mod jetstream;
+pub mod patient;
 mod ports;
 mod raw;
 mod responder;
@@ -19,7 +20,7 @@ mod wait;
 pub use archive::{Snapshot, restore, snapshot};
 pub use binary::{Finished, finish, is_original, server_binary, version_lines};
 pub use certificates::Authority;
-pub use cluster::{cluster, cluster_with, led, newcomer, newcomer_config};
+pub use cluster::{cluster, cluster_with, healthy, joined, led, newcomer, newcomer_config};
 pub use jetstream::{
     Refusal, api, collect, fill, memory_and_file, nothing_waits, one, refusal_of, sequences, take,
 };

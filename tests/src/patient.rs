@@ -1,0 +1,201 @@
+//! Requests to a cluster that outlast an election.
+//!
+//! A leader that stands still for a second steps down, as it does on a busy machine at any moment. Requests then get no answer
+//! or no responders. These functions repeat them, as clients do, until a deadline. A test that is about the first answer uses
+//! the functions of the same names at the crate's root.
+
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_nats::jetstream::consumer::{Consumer, pull};
+use async_nats::jetstream::message::PublishMessage;
+use async_nats::jetstream::{Context, Message};
+use async_nats::{Client, HeaderMap, RequestErrorKind};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use crate::{Outcome, eventually};
+
+/// Longest time for all attempts of one request.
+const LIMIT: Duration = Duration::from_secs(60);
+/// Time after which a pull request is repeated.
+const PULL: Duration = Duration::from_secs(8);
+/// Error code of a request that found no leader, or whose leader stepped down meanwhile.
+const UNAVAILABLE: u64 = 10008;
+/// Error code of an unknown stream.
+const NOT_FOUND: u64 = 10059;
+
+/// Repeats `attempt` until it succeeds.
+///
+/// # Errors
+/// The deadline passes; the text has the last error.
+pub async fn retry<T, E, F, A>(what: &str, mut attempt: A) -> Outcome<T>
+where
+    A: FnMut() -> F,
+    F: Future<Output = Result<T, E>>,
+    E: Display,
+{
+    let last = &RefCell::new("none".to_owned());
+    let found = eventually(what, LIMIT, || {
+        let tried = attempt();
+        async move {
+            let noted = tried.await.map_err(|error| last.replace(error.to_string()));
+            Ok(noted.ok())
+        }
+    })
+    .await;
+    found.map_err(|late| format!("{late}; last error: {}", last.take()).into())
+}
+
+/// Sends one request of the API. An answer that leaves its outcome open is an error.
+async fn decided(client: &Client, subject: &str, request: &str) -> Outcome<Value> {
+    let answer = crate::api(client, subject, request).await?;
+    if answer["error"]["err_code"] == UNAVAILABLE {
+        return Err(answer.to_string().into());
+    }
+    Ok(answer)
+}
+
+/// Repeats a request of the API until a leader answers it, be it with a refusal.
+///
+/// # Errors
+/// No leader answers in time.
+pub async fn api(client: &Client, subject: &str, request: &str) -> Outcome<Value> {
+    retry(subject, || decided(client, subject, request)).await
+}
+
+/// Deletes a stream. Only a repeated request may find it gone.
+///
+/// # Errors
+/// The request is refused, or no leader answers in time.
+pub async fn delete(client: &Client, stream: &str) -> Outcome {
+    let call = format!("STREAM.DELETE.{stream}");
+    let first = decided(client, &call, "").await;
+    let is_repeated = first.is_err();
+    let answer = match first {
+        Ok(answer) => answer,
+        Err(_) => api(client, &call, "").await?,
+    };
+    let was_gone = is_repeated && answer["error"]["err_code"] == NOT_FOUND;
+    if answer["success"] == true || was_gone {
+        return Ok(());
+    }
+    Err(format!("{call}: {answer}").into())
+}
+
+/// Publishes a message with exactly these headers, and gives the answer. Repeats it only after "no responders", since a
+/// message without an id could be stored twice.
+///
+/// # Errors
+/// A server takes the message and does not answer, or none takes it in time.
+pub async fn publish(
+    client: &Client,
+    subject: &str,
+    headers: &[(&str, &str)],
+    payload: Bytes,
+) -> Outcome<Bytes> {
+    let mut map = HeaderMap::new();
+    for (name, value) in headers {
+        map.append(*name, *value);
+    }
+    eventually(subject, LIMIT, || async {
+        let (subject, payload) = (subject.to_owned(), payload.clone());
+        let answer = if headers.is_empty() {
+            client.request(subject, payload).await
+        } else {
+            client.request_with_headers(subject, map.clone(), payload).await
+        };
+        match answer {
+            Ok(answer) => Ok(Some(answer.payload)),
+            Err(error) if error.kind() == RequestErrorKind::NoResponders => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    })
+    .await
+}
+
+/// Stores each payload once, under a message id of its own, and gives their sequences. A repeated message may get a later
+/// sequence than those behind it.
+///
+/// # Errors
+/// One is not acknowledged in time.
+pub async fn store(jetstream: &Context, subject: &str, payloads: Vec<Bytes>) -> Outcome<Vec<u64>> {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    let (mut messages, mut acks) = (Vec::new(), Vec::new());
+    for payload in payloads {
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed).to_string();
+        let message = PublishMessage::build().message_id(id).payload(payload);
+        let ack = jetstream
+            .send_publish(subject.to_owned(), message.clone())
+            .await?;
+        acks.push(ack.into_future());
+        messages.push(message);
+    }
+    let mut sequences = Vec::new();
+    for (ack, message) in join_all(acks).await.into_iter().zip(messages) {
+        let again = || async {
+            jetstream
+                .send_publish(subject.to_owned(), message.clone())
+                .await?
+                .await
+        };
+        let ack = match ack {
+            Ok(ack) => ack,
+            Err(_) => retry("an acknowledgement", again).await?,
+        };
+        sequences.push(ack.sequence);
+    }
+    Ok(sequences)
+}
+
+/// Stores `bodies` as decimal text, each once.
+///
+/// # Errors
+/// As [`store`].
+pub async fn fill(jetstream: &Context, subject: &str, bodies: RangeInclusive<u64>) -> Outcome {
+    let payloads = bodies.map(|body| Bytes::from(body.to_string())).collect();
+    store(jetstream, subject, payloads).await.map(drop)
+}
+
+/// Takes exactly `count` messages from a pull consumer. Asks for the rest when a request ends early.
+///
+/// # Errors
+/// They do not come in time.
+pub async fn take(consumer: &Consumer<pull::Config>, count: usize) -> Outcome<Vec<Message>> {
+    let taken = RefCell::new(Vec::<Message>::new());
+    retry("the messages", || async {
+        let missing = count - taken.borrow().len();
+        let mut batch = consumer
+            .batch()
+            .max_messages(missing)
+            .expires(PULL)
+            .messages()
+            .await?;
+        while let Some(message) = batch.next().await {
+            let message = message?;
+            taken.borrow_mut().push(message);
+        }
+        let came = taken.borrow().len();
+        if came < count {
+            return Outcome::Err(format!("{came} of {count} came").into());
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(taken.into_inner())
+}
+
+/// Answers a delivery with `kind`, such as `+ACK`, until a server confirms it.
+///
+/// # Errors
+/// No confirmation comes in time.
+pub async fn acknowledge(client: &Client, message: &Message, kind: &'static str) -> Outcome {
+    let reply = message.reply.clone().ok_or("no ack subject")?;
+    let confirmed = retry("a confirmation", || client.request(reply.clone(), kind.into()));
+    confirmed.await.map(drop)
+}

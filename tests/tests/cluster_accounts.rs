@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt as _;
+use natterjack_tests::patient::fill;
 use natterjack_tests::{
-    Options, Outcome, Server, api, cluster, eventually, fill, free_ports, led, run_within, within,
+    Options, Outcome, Server, api, cluster, eventually, free_ports, led, run_within, within,
 };
 use serde_json::json;
 
@@ -193,6 +194,9 @@ fn a_reload_changes_the_pool_and_the_dedicated_accounts() -> Outcome {
             has_routes(&first, routes).await?;
             reaches(&one, &other, format!("there.{routes}")).await?;
             reaches(&other, &one, format!("back.{routes}")).await?;
+            // The count above may have included closing routes, and the next reload must meet no handshake.
+            has_routes(&second, routes).await?;
+            has_routes(&first, routes).await?;
         }
         Ok(())
     })

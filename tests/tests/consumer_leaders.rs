@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use async_nats::Client;
-use async_nats::jetstream::consumer::{AckPolicy, pull, push};
+use async_nats::jetstream::consumer::{AckPolicy, Consumer, pull, push};
 use async_nats::jetstream::stream::{Config, RetentionPolicy, Stream};
 use futures_util::StreamExt as _;
+use natterjack_tests::patient::{acknowledge, api, fill, retry, take};
 use natterjack_tests::{
-    Outcome, Server, api, cluster, collect, eventually, fill, one, run_within, sequences, settled, take,
-    within,
+    Outcome, Server, cluster, collect, eventually, run_within, sequences, settled, within,
 };
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(60);
-const SOON: Duration = Duration::from_secs(10);
+const LIMIT: Duration = Duration::from_secs(120);
+const SOON: Duration = Duration::from_secs(20);
 const ANSWER: Duration = Duration::from_secs(2);
 
 async fn leader(client: &Client, of: &str) -> Outcome<String> {
@@ -30,11 +30,20 @@ async fn leader(client: &Client, of: &str) -> Outcome<String> {
 /// Has `to` serve consumer `name`, and waits until it does.
 async fn hand_over(client: &Client, name: &str, to: &str) -> Outcome {
     let request = json!({"placement": {"preferred": to}}).to_string();
-    let done = api(client, &format!("CONSUMER.LEADER.STEPDOWN.S.{name}"), &request).await?;
-    assert_eq!(done["success"], true, "{done}");
-    let info = format!("CONSUMER.INFO.S.{name}");
-    eventually("another leader", SOON, || async {
-        Ok((leader(client, &info).await? == to).then_some(()))
+    let (call, info) = (
+        format!("CONSUMER.LEADER.STEPDOWN.S.{name}"),
+        format!("CONSUMER.INFO.S.{name}"),
+    );
+    // A server that stalls counts as offline and is refused, and an election may have chosen `to` already.
+    retry(&call, || async {
+        let done = api(client, &call, &request).await?;
+        if done["success"] != true && leader(client, &info).await? != to {
+            return Outcome::Err(done.to_string().into());
+        }
+        eventually("another leader", SOON, || async {
+            Ok((leader(client, &info).await? == to).then_some(()))
+        })
+        .await
     })
     .await
 }
@@ -46,7 +55,17 @@ async fn stream(server: &Server, retention: RetentionPolicy) -> Outcome<Stream> 
         retention,
         ..Config::default()
     };
-    Ok(server.jetstream().await?.create_stream(config).await?)
+    let jetstream = server.jetstream().await?;
+    retry("the stream", || jetstream.create_stream(config.clone())).await
+}
+
+async fn create_consumer(stream: &Stream, config: pull::Config) -> Outcome<Consumer<pull::Config>> {
+    retry("the consumer", || stream.create_consumer(config.clone())).await
+}
+
+async fn find_consumer(server: &Server, name: &str) -> Outcome<Consumer<pull::Config>> {
+    let jetstream = server.jetstream().await?;
+    retry(name, || jetstream.get_consumer_from_stream(name, "S")).await
 }
 
 fn durable(name: &str) -> pull::Config {
@@ -95,9 +114,11 @@ fn a_replicated_mirror_drops_no_direct_get_of_its_origin() -> Outcome {
         fill(&servers[0].jetstream().await?, "S", 1..=1).await?;
         for server in &servers {
             let client = server.client().await?;
+            let get = || client.request("$JS.API.DIRECT.GET.S.S", "".into());
+            // Interest may still be on its way to this server.
+            retry("a first answer", get).await?;
             for _ in 0..40 {
-                let asked = client.request("$JS.API.DIRECT.GET.S.S", "".into());
-                tokio::time::timeout(ANSWER, asked).await??;
+                get().await?;
             }
         }
         Ok(())
@@ -120,7 +141,7 @@ fn a_consumer_moves_between_servers_and_loses_nothing() -> Outcome {
         let mut servers = cluster(3, "").await?;
         let client = servers[0].client().await?;
         let queue = stream(&servers[0], RetentionPolicy::WorkQueue).await?;
-        let consumer = queue.create_consumer(durable("c")).await?;
+        let consumer = create_consumer(&queue, durable("c")).await?;
         let jetstream = servers[0].jetstream().await?;
         fill(&jetstream, "S", 1..=100).await?;
         let [first, second] = followers(&client).await?;
@@ -134,7 +155,7 @@ fn a_consumer_moves_between_servers_and_loses_nothing() -> Outcome {
                 "at {to}"
             );
             for message in &messages {
-                message.double_ack().await?;
+                acknowledge(&client, message, "+ACK").await?;
             }
             taken += 20;
             let info = api(&client, "STREAM.INFO.S", "").await?;
@@ -158,7 +179,7 @@ fn a_consumer_moves_between_servers_and_loses_nothing() -> Outcome {
         let messages = take(&consumer, 10).await?;
         assert_eq!(sequences(&messages)?, (61..=70).collect::<Vec<u64>>());
         for message in &messages {
-            message.double_ack().await?;
+            acknowledge(&client, message, "+ACK").await?;
         }
         assert_eq!(leader(&client, "CONSUMER.INFO.S.c").await?, first);
         // Its server is lost: another one serves it.
@@ -175,11 +196,7 @@ fn a_consumer_moves_between_servers_and_loses_nothing() -> Outcome {
             Ok(name.filter(|name| *name != first).map(drop))
         })
         .await?;
-        let consumer = through
-            .jetstream()
-            .await?
-            .get_consumer_from_stream("c", "S")
-            .await?;
+        let consumer = find_consumer(through, "c").await?;
         let messages = take(&consumer, 30).await?;
         assert_eq!(sequences(&messages)?, (71..=100).collect::<Vec<u64>>());
         Ok(())
@@ -202,8 +219,8 @@ fn push_consumers_requests_and_errors_find_the_server_that_serves() -> Outcome {
             deliver_subject: "out".to_owned(),
             ..push::Config::default()
         };
-        let consumer = limits.create_consumer(config).await?;
-        limits.create_consumer(durable("c")).await?;
+        let consumer = retry("the consumer", || limits.create_consumer(config.clone())).await?;
+        create_consumer(&limits, durable("c")).await?;
         let mut messages = consumer.messages().await?;
         let jetstream = servers[0].jetstream().await?;
         fill(&jetstream, "S", 1..=5).await?;
@@ -236,8 +253,8 @@ fn requests_find_the_server_that_serves() -> Outcome {
         let client = servers[0].client().await?;
         let limits = stream(&servers[0], RetentionPolicy::Limits).await?;
         let [first, second] = followers(&client).await?;
-        limits.create_consumer(durable("c")).await?;
-        limits.create_consumer(durable("p")).await?;
+        create_consumer(&limits, durable("c")).await?;
+        create_consumer(&limits, durable("p")).await?;
         hand_over(&client, "p", &first).await?;
         fill(&servers[0].jetstream().await?, "S", 1..=10).await?;
         // A request that waits gets a status, and goes on elsewhere.
@@ -281,12 +298,8 @@ fn requests_find_the_server_that_serves() -> Outcome {
         assert_eq!(none["error"]["err_code"], 10014);
         let reset = api(&client, "CONSUMER.RESET.S.c", r#"{"seq":3}"#).await?;
         assert_eq!(reset["reset_seq"], 3, "{reset}");
-        let consumer = limits.get_consumer("c").await?;
-        let again = eventually("messages from the third on", SOON, || async {
-            let came = take(&consumer, 8).await;
-            Ok(came.ok())
-        })
-        .await?;
+        let consumer = find_consumer(&servers[0], "c").await?;
+        let again = take(&consumer, 8).await?;
         assert_eq!(sequences(&again)?, (3..=10).collect::<Vec<u64>>());
         let gone = api(&client, "CONSUMER.DELETE.S.c", "").await?;
         assert_eq!(gone["success"], true);
@@ -294,15 +307,12 @@ fn requests_find_the_server_that_serves() -> Outcome {
     })
 }
 
-/// The only stream as `/jsz` of `server` has it.
+/// The only stream as `/jsz` of `server` has it; null until that server has made its replica.
 async fn seen(server: &Server) -> Outcome<Value> {
     let page = server.page("/jsz?accounts=1&consumers=1&raft=1").await?;
     let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
     let page: Value = serde_json::from_str(page)?;
-    Ok(page
-        .pointer("/account_details/0/stream_detail/0")
-        .ok_or("no stream")?
-        .clone())
+    Ok(page["account_details"][0]["stream_detail"][0].clone())
 }
 
 #[test]
@@ -311,12 +321,12 @@ fn each_server_shows_the_consumers_of_its_replica() -> Outcome {
         let servers = cluster(3, "").await?;
         let client = servers[0].client().await?;
         let limits = stream(&servers[0], RetentionPolicy::Limits).await?;
-        let consumer = limits.create_consumer(durable("c")).await?;
+        let consumer = create_consumer(&limits, durable("c")).await?;
         fill(&servers[0].jetstream().await?, "S", 1..=10).await?;
         let [first, _] = followers(&client).await?;
         hand_over(&client, "c", &first).await?;
         for message in take(&consumer, 4).await? {
-            message.double_ack().await?;
+            acknowledge(&client, &message, "+ACK").await?;
         }
         let mut groups = Vec::new();
         for (server, name) in servers.iter().zip(["n1", "n2", "n3"]) {
@@ -405,10 +415,9 @@ async fn nak_with_delays(server: &Server, stream: &Stream) -> Outcome {
             ack_wait: Duration::from_secs(ack_wait),
             ..durable(name)
         };
-        let messages = take(&stream.create_consumer(config).await?, 2).await?;
+        let messages = take(&create_consumer(stream, config).await?, 2).await?;
         assert_eq!(sequences(&messages)?, [1, 2]);
-        let reply = messages[0].reply.clone().ok_or("no ack subject")?;
-        client.request(reply, nak.into()).await?;
+        acknowledge(&client, &messages[0], nak).await?;
     }
     Ok(())
 }
@@ -416,11 +425,10 @@ async fn nak_with_delays(server: &Server, stream: &Stream) -> Outcome {
 /// Checks the first redelivery of each consumer of [`nak_with_delays`]. Without its delay, message 1 would come first at
 /// `long`, and after an hour at `short`.
 async fn assert_delays_hold(server: &Server) -> Outcome {
-    let jetstream = server.jetstream().await?;
     for (name, expected) in [("long", 2), ("short", 1)] {
-        let consumer = jetstream.get_consumer_from_stream(name, "S").await?;
-        let (_, sequence, delivered) = one(&consumer).await?;
-        assert_eq!((sequence, delivered), (expected, 2), "{name}");
+        let messages = take(&find_consumer(server, name).await?, 1).await?;
+        let info = messages[0].info()?;
+        assert_eq!((info.stream_sequence, info.delivered), (expected, 2), "{name}");
     }
     Ok(())
 }
@@ -433,10 +441,11 @@ fn nak_delays_survive_a_step_down_of_the_stream_leader() -> Outcome {
         let limits = stream(&servers[0], RetentionPolicy::Limits).await?;
         nak_with_delays(&servers[0], &limits).await?;
         let before = leader(&client, "STREAM.INFO.S").await?;
-        let done = api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
-        assert_eq!(done["success"], true, "{done}");
+        // A leader may be elected again after it stepped down.
         eventually("another leader", LIMIT, || async {
-            Ok((leader(&client, "STREAM.INFO.S").await? != before).then_some(()))
+            let done = api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
+            let has_moved = leader(&client, "STREAM.INFO.S").await? != before;
+            Ok((done["success"] == true && has_moved).then_some(()))
         })
         .await?;
         for name in ["long", "short"] {

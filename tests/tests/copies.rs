@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use async_nats::Client;
+use async_nats::jetstream::Context;
+use async_nats::jetstream::message::PublishMessage;
+use async_nats::jetstream::publish::PublishAck;
 use async_nats::jetstream::stream::Config;
 use futures_util::future::try_join_all;
+use natterjack_tests::patient::{acknowledge, api, delete, fill, retry, store, take};
 use natterjack_tests::{
-    Outcome, Server, api, cluster, durable, eventually, fill, newcomer, newcomer_config, run_within, take,
-    within,
+    Outcome, Server, cluster, durable, eventually, led, newcomer, newcomer_config, run_within, within,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -44,6 +47,31 @@ async fn configure(server: &Server, verb: &str, config: Value) -> Outcome<Value>
     Ok(answer)
 }
 
+/// Pauses `server`, and has a request that places a stream on it accepted. The request is refused if it comes so late that the
+/// server counts as offline; then the server resumes, and both steps are repeated.
+async fn place_on_paused(server: &Server, client: &Client, call: &str, body: &Value) -> Outcome<Value> {
+    retry(call, || async {
+        server.signal(Signal::STOP)?;
+        let answer = api(client, call, &body.to_string()).await?;
+        if answer.get("error").is_none() {
+            return Outcome::Ok(answer);
+        }
+        server.signal(Signal::CONT)?;
+        led(server).await?;
+        Err(answer.to_string().into())
+    })
+    .await
+}
+
+/// Publishes the message with the id `seen`.
+async fn publish_seen(jetstream: &Context) -> Outcome<PublishAck> {
+    retry("an acknowledgement", || async {
+        let message = PublishMessage::build().message_id("seen");
+        jetstream.send_publish("S", message).await?.await
+    })
+    .await
+}
+
 #[test]
 fn a_new_replica_takes_an_old_stream_over() -> Outcome {
     run_within(LIMIT, async {
@@ -54,22 +82,20 @@ fn a_new_replica_takes_an_old_stream_over() -> Outcome {
             duplicate_window: Duration::from_secs(600),
             ..Config::default()
         };
-        let stream = jetstream.create_stream(config).await?;
-        let consumer = stream.create_consumer(durable()).await?;
-        let id = async_nats::jetstream::message::PublishMessage::build().message_id("seen");
-        jetstream.send_publish("S", id).await?.await?;
+        let client = servers[0].client().await?;
+        let stream = retry("the stream", || jetstream.create_stream(config.clone())).await?;
+        let consumer = retry("the consumer", || stream.create_consumer(durable())).await?;
+        publish_seen(&jetstream).await?;
         // More than one checkpoint, so that the log begins behind the first messages.
         let payload = vec![7; PAYLOAD];
         for _ in 0..70 {
-            let sent = (0..20).map(|_| jetstream.publish("S", payload.clone().into()));
-            let acks = try_join_all(sent).await?;
-            try_join_all(acks.into_iter().map(IntoFuture::into_future)).await?;
+            store(&jetstream, "S", vec![payload.clone().into(); 20]).await?;
         }
         for message in take(&consumer, 20).await? {
-            message.double_ack().await?;
+            acknowledge(&client, &message, "+ACK").await?;
         }
         for seq in [1, 5, 6, 700] {
-            stream.delete_message(seq).await?;
+            api(&client, "STREAM.MSG.DELETE.S", &json!({"seq": seq}).to_string()).await?;
         }
         configure(
             &servers[0],
@@ -87,7 +113,6 @@ fn a_new_replica_takes_an_old_stream_over() -> Outcome {
         // They are replicas like any other: whoever was there first can go.
         fill(&jetstream, "S", 1..=10).await?;
         have(&servers, 1407, 1411).await?;
-        let client = servers[0].client().await?;
         let info = eventually("current replicas", SOON, || async {
             let info = has(&client, "S", 1407).await?;
             let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();
@@ -110,19 +135,20 @@ fn a_new_replica_takes_an_old_stream_over() -> Outcome {
             21,
             "what was acknowledged stays so"
         );
-        let again = async_nats::jetstream::message::PublishMessage::build().message_id("seen");
-        let ack = other.send_publish("S", again).await?.await?;
-        assert!(ack.duplicate, "ids are known as well");
+        let ack = publish_seen(&other).await?;
+        assert_eq!((ack.duplicate, ack.sequence), (true, 1), "ids are known as well");
         Ok(())
     })
 }
 
 /// Makes or deletes stream `n`.
 async fn turn(client: &Client, verb: &str, n: usize) -> Outcome {
-    let config = json!({"name": format!("T{n}"), "storage": "memory"}).to_string();
-    let request = if verb == "CREATE" { &config } else { "" };
-    let answer = api(client, &format!("STREAM.{verb}.T{n}"), request).await;
-    let answer = answer.map_err(|error| format!("{verb} T{n}: {error}"))?;
+    let name = format!("T{n}");
+    if verb == "DELETE" {
+        return delete(client, &name).await;
+    }
+    let config = json!({"name": name, "storage": "memory"}).to_string();
+    let answer = api(client, &format!("STREAM.CREATE.{name}"), &config).await?;
     assert_eq!(answer.get("error"), None);
     Ok(())
 }
@@ -178,8 +204,7 @@ fn a_stream_is_served_while_the_server_it_moves_to_stands_still() -> Outcome {
         })
         .await?;
         configure(&servers[0], "CREATE", placed("S", "old")).await?;
-        fourth.signal(Signal::STOP)?;
-        let moving = configure(&servers[0], "UPDATE", placed("S", "new")).await?;
+        let moving = place_on_paused(&fourth, &client, "STREAM.UPDATE.S", &placed("S", "new")).await?;
         assert_eq!(
             moving["cluster"]["desired"]["replicas"][0]["name"], "n4",
             "{moving}"
@@ -222,8 +247,8 @@ fn a_move_outlives_restarts_of_both_servers_and_the_loss_of_the_new_disk() -> Ou
         let name = made["cluster"]["leader"].as_str().ok_or("no leader")?;
         let old = name.trim_start_matches('n').parse::<usize>()? - 1;
         fill(&servers[0].jetstream().await?, "S", 1..=20).await?;
-        fourth.signal(Signal::STOP)?;
-        configure(&servers[0], "UPDATE", placed("S", "new")).await?;
+        let through = servers[0].client().await?;
+        place_on_paused(&fourth, &through, "STREAM.UPDATE.S", &placed("S", "new")).await?;
         fourth.kill().await?;
         std::fs::remove_dir_all(fourth.dir().join("store"))?;
         servers[old].restart().await?;
@@ -258,13 +283,17 @@ fn a_move_is_taken_back_while_it_is_under_way() -> Outcome {
         })
         .await?;
         // The new server stands still, so that the stream cannot get there.
-        fourth.signal(Signal::STOP)?;
-        let evacuated = json!({"peer": before[0]}).to_string();
-        let asked = api(&client, "STREAM.PEER.REMOVE.S", &evacuated).await?;
+        let evacuated = json!({"peer": before[0]});
+        let asked = place_on_paused(&fourth, &client, "STREAM.PEER.REMOVE.S", &evacuated).await?;
         assert_eq!(asked["success"], true, "{asked}");
         let scaled = api(&client, "STREAM.UPDATE.S", r#"{"name":"S","num_replicas":1}"#).await?;
         assert_eq!(scaled["error"]["err_code"], 10226, "{scaled}");
-        let moving = has(&client, "S", 20).await?;
+        // The meta leader has answered; the stream's leader may learn of the move later.
+        let moving = eventually("the move", SOON, || async {
+            let info = has(&client, "S", 20).await?;
+            Ok(info["cluster"].get("desired").is_some().then_some(info))
+        })
+        .await?;
         let (group, wanted) = (&moving["cluster"], &moving["cluster"]["desired"]);
         assert_eq!(wanted["origin"]["replicas"], 3, "{group}");
         assert!(wanted["replicas"].to_string().contains("n4"), "{group}");
@@ -289,7 +318,7 @@ fn a_move_is_taken_back_while_it_is_under_way() -> Outcome {
 
 /// Names of the servers of the stream, sorted.
 async fn members(client: &Client) -> Outcome<Vec<String>> {
-    let info = within("an answer", SOON, api(client, "STREAM.INFO.S", "")).await?;
+    let info = api(client, "STREAM.INFO.S", "").await?;
     let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();
     let names = replicas
         .map(|replica| &replica["name"])
@@ -349,7 +378,10 @@ fn a_server_brings_its_streams_into_a_cluster() -> Outcome {
         .await?;
         let through = servers[0].jetstream().await?;
         fill(&through, "old.a", 501..=510).await?;
-        let consumer = through.get_consumer_from_stream("worker", "OLD").await?;
+        let consumer = retry("the consumer", || {
+            through.get_consumer_from_stream("worker", "OLD")
+        })
+        .await?;
         let next = take(&consumer, 1).await?;
         assert_eq!(next[0].info()?.stream_sequence, 21);
         fill(&through, "EMPTY", 1..=3).await?;

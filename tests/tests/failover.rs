@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use async_nats::{Client, HeaderMap};
-use natterjack_tests::{Outcome, api, cluster, eventually, run_within, within};
+use async_nats::Client;
+use natterjack_tests::{Outcome, api, cluster, eventually, patient, run_within, within};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -29,14 +29,10 @@ async fn holds(client: &Client, stream: &str, fits: impl Fn(&Value) -> bool) -> 
     Ok(())
 }
 
-/// Publishes once. The ack is `null` for a message inside a batch.
+/// Publishes one message. The ack is `null` for a message inside a batch.
 async fn publish(client: &Client, subject: &'static str, headers: &[(&str, &str)]) -> Outcome<Value> {
-    let mut map = HeaderMap::new();
-    for (name, value) in headers {
-        map.insert(*name, *value);
-    }
-    let ack = client.request_with_headers(subject, map, "".into()).await?;
-    Ok(serde_json::from_slice(&ack.payload).unwrap_or_default())
+    let ack = patient::publish(client, subject, headers, "".into()).await?;
+    Ok(serde_json::from_slice(&ack).unwrap_or_default())
 }
 
 /// Publishes message `n` of a batch of two.
@@ -48,7 +44,7 @@ async fn batch(client: &Client, id: &str, n: &str) -> Outcome<Value> {
     publish(client, "s.batch", &headers).await
 }
 
-/// Creates the streams with three replicas, all led by n3.
+/// Creates the streams with three replicas.
 async fn create_streams(client: &Client) -> Outcome {
     let configs = [
         json!({"subjects": ["s.>"], "allow_msg_ttl": true, "allow_msg_schedules": true, "allow_atomic": true}),
@@ -67,10 +63,15 @@ async fn create_streams(client: &Client) -> Outcome {
             is_made,
         )
         .await?;
-        let (call, preferred) = (
-            format!("STREAM.LEADER.STEPDOWN.{name}"),
-            r#"{"placement":{"preferred":"n3"}}"#,
-        );
+    }
+    Ok(())
+}
+
+/// Has n3 lead all streams.
+async fn lead_from_n3(client: &Client) -> Outcome {
+    for name in STREAMS {
+        let call = format!("STREAM.LEADER.STEPDOWN.{name}");
+        let preferred = r#"{"placement":{"preferred":"n3"}}"#;
         let leads = |answer: &Value| {
             let refusal = answer["error"]["description"].as_str();
             refusal.is_some_and(|text| text.contains("is already leader"))
@@ -86,11 +87,14 @@ fn stream_features_survive_a_kill_of_the_leader() -> Outcome {
         let mut servers = cluster(3, "").await?;
         let client = servers[0].client().await?;
         create_streams(&client).await?;
+        lead_from_n3(&client).await?;
         batch(&client, "whole", "1").await?;
         assert_eq!(batch(&client, "whole", "2").await?["count"], 2);
         for copy in ["MIRROR", "SOURCED"] {
             holds(&client, copy, |subjects| subjects["s.batch"] == 2).await?;
         }
+        // An election may have moved a stream while the copies were awaited.
+        lead_from_n3(&client).await?;
         batch(&client, "cut", "1").await?;
         assert_eq!(publish(&client, "n", &[("Nats-Incr", "+5")]).await?["val"], "5");
         assert_eq!(publish(&client, "s.ttl", &[("Nats-TTL", "2s")]).await?["seq"], 3);

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use async_nats::Client;
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, fill, run_within, within};
+use natterjack_tests::patient::{self, fill};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, run_within, within};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -43,8 +44,9 @@ async fn info_until(client: &Client, fits: impl Fn(&Value) -> bool) -> Outcome<V
     ask_until(client, "STREAM.INFO.S", &Value::Null, fits).await
 }
 
+/// Error code of the first answer that comes: nobody answers during an election.
 async fn code(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
-    Ok(ask(client, call, body).await?["error"]["err_code"].clone())
+    Ok(ask_until(client, call, body, |_| true).await?["error"]["err_code"].clone())
 }
 
 fn is_done(answer: &Value) -> bool {
@@ -96,14 +98,7 @@ async fn meta(server: &Server) -> Outcome<Value> {
 
 /// Starts servers, and waits until all of them can hold streams.
 async fn whole_cluster(count: usize) -> Outcome<Vec<Server>> {
-    let servers = cluster(count, &format!("{ACCOUNTS}\n{SLOW_LAME_DUCK}")).await?;
-    for server in &servers {
-        eventually("all servers", SOON, || async {
-            Ok((meta(server).await?["cluster_size"] == count).then_some(()))
-        })
-        .await?;
-    }
-    Ok(servers)
+    cluster(count, &format!("{ACCOUNTS}\n{SLOW_LAME_DUCK}")).await
 }
 
 async fn operator(server: &Server) -> Outcome<Client> {
@@ -125,9 +120,19 @@ fn a_stream_without_a_quorum_is_shown_and_announced() -> Outcome {
         let held = stream(&servers[0], 3).await?;
         let client = servers[held[2]].client().await?;
         let mut advisories = client.subscribe("$JS.EVENT.ADVISORY.*.QUORUM_LOST.>").await?;
+        // A current replica may not know yet that its last entry is committed.
+        eventually("all messages applied", SOON, || async {
+            Ok((page(&servers[held[2]], "/jsz").await?["messages"] == 3).then_some(()))
+        })
+        .await?;
         servers[held[0]].kill().await?;
         servers[held[1]].kill().await?;
-        let info = info_until(&client, is_done).await?;
+        // After an election the last server may lead, until it notices the loss.
+        let last = format!("n{}", held[2] + 1);
+        let info = info_until(&client, |info| {
+            is_done(info) && info["cluster"]["leader"] != last.as_str()
+        })
+        .await?;
         assert_eq!(info["cluster"].get("leader"), None, "{info}");
         assert_eq!((names(&info).len(), &info["state"]["messages"]), (3, &json!(3)));
         for call in ["STREAM.PURGE.S", "CONSUMER.INFO.S.c", "STREAM.LEADER.STEPDOWN.S"] {
@@ -145,11 +150,11 @@ fn a_stream_without_a_quorum_is_shown_and_announced() -> Outcome {
             (&second["stream"], &second["consumer"]),
             (&json!("S"), &json!("c"))
         );
-        assert!(
-            servers[held[2]]
-                .log()?
-                .contains("stream 'A > S' has NO quorum, stalled")
-        );
+        let stalled = "stream 'A > S' has NO quorum, stalled";
+        eventually(stalled, SOON, || async {
+            Ok(servers[held[2]].log()?.contains(stalled).then_some(()))
+        })
+        .await?;
         servers[held[0]].restart().await?;
         let info = info_until(&client, |info| info["cluster"]["leader"].is_string()).await?;
         assert_eq!(info["state"]["messages"], 3, "the refused purge changed nothing");
@@ -172,7 +177,7 @@ fn a_stream_on_a_lost_server_is_listed_as_offline() -> Outcome {
         );
         let scaled = json!({"name": "S", "num_replicas": 2});
         assert_eq!(code(&client, "STREAM.UPDATE.S", &scaled).await?, 10118);
-        let list = ask(&client, "STREAM.LIST", &Value::Null).await?;
+        let list = ask_until(&client, "STREAM.LIST", &Value::Null, is_done).await?;
         assert_eq!(list["missing"], json!(["S"]));
         let replicas = &list["streams"][0]["cluster"]["replicas"];
         assert_eq!(replicas.as_array().map(Vec::len), Some(1), "{list}");
@@ -186,8 +191,13 @@ fn a_paused_server_holds_up_no_request() -> Outcome {
     run_within(LIMIT, async {
         let servers = whole_cluster(3).await?;
         let held = stream(&servers[0], 3).await?;
-        let leader = meta(&servers[0]).await?["leader"].clone();
-        let leader = position(leader.as_str().ok_or("no leader")?)?;
+        let leader = eventually("a leader", SOON, || async {
+            meta(&servers[0]).await?["leader"]
+                .as_str()
+                .map(position)
+                .transpose()
+        })
+        .await?;
         let paused = if held[1] == leader { held[2] } else { held[1] };
         let client = servers[leader].client().await?;
         servers[paused].signal(Signal::STOP)?;
@@ -205,7 +215,8 @@ fn a_paused_server_holds_up_no_request() -> Outcome {
             ("STREAM.DELETE.S", Value::Null),
         ];
         for (call, body) in requests {
-            assert_eq!(code(&client, call, &body).await?, Value::Null, "{call}");
+            let answer = ask(&client, call, &body).await?;
+            assert!(is_done(&answer), "{call}: {answer}");
         }
         servers[paused].signal(Signal::CONT)
     })
@@ -279,12 +290,8 @@ fn a_consumer_with_fewer_replicas_leaves_a_server() -> Outcome {
         let unknown = json!({"peer": "n9"});
         assert_eq!(code(&client, "CONSUMER.PEER.REMOVE.S.c", &unknown).await?, 10040);
         for (name, replicas) in [("one", 1), ("two", 2)] {
-            let made = ask(
-                &client,
-                &format!("CONSUMER.CREATE.S.{name}"),
-                &durable(name, replicas),
-            )
-            .await?;
+            let create = format!("CONSUMER.CREATE.S.{name}");
+            let made = ask_until(&client, &create, &durable(name, replicas), is_done).await?;
             let gone = *names(&made).last().ok_or("no server")?;
             let call = format!("CONSUMER.PEER.REMOVE.S.{name}");
             assert_eq!(code(&client, &call, &json!({"peer": gone})).await?, Value::Null);
@@ -347,8 +354,8 @@ fn an_accounts_storage_limit_holds_for_all_servers_together() -> Outcome {
         let servers = cluster(3, &limited).await?;
         let client = servers[0].client().await?;
         let publish = async |subject: &'static str, bytes: usize| {
-            let answer = client.request(subject, vec![b'x'; bytes].into()).await?;
-            Outcome::Ok(serde_json::from_slice::<Value>(&answer.payload)?["error"]["err_code"].clone())
+            let answer = patient::publish(&client, subject, &[], vec![b'x'; bytes].into()).await?;
+            Outcome::Ok(serde_json::from_slice::<Value>(&answer)?["error"]["err_code"].clone())
         };
         let mut leaders = Vec::new();
         for (name, replicas) in [("S", 3), ("A", 1), ("B", 1)] {
@@ -365,7 +372,7 @@ fn an_accounts_storage_limit_holds_for_all_servers_together() -> Outcome {
             Ok((publish("B", 20_000).await? == 10002).then_some(()))
         })
         .await?;
-        ask(&client, "STREAM.DELETE.A", &Value::Null).await?;
+        patient::delete(&client, "A").await?;
         eventually("room", SOON, || async {
             Ok(publish("B", 20_000).await?.is_null().then_some(()))
         })

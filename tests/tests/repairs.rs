@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_nats::jetstream::stream::Config;
-use futures_util::future::try_join_all;
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, fill, restore, run_within, snapshot};
+use natterjack_tests::patient::{self, fill};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, healthy, restore, run_within, snapshot};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -22,7 +22,7 @@ fn jetstream_folder(server: &Server) -> PathBuf {
 
 async fn make(server: &Server, name: &str, storage: &str) -> Outcome {
     let config = json!({"name": name, "num_replicas": 3, "storage": storage}).to_string();
-    let made = api(&server.client().await?, &format!("STREAM.CREATE.{name}"), &config).await?;
+    let made = patient::api(&server.client().await?, &format!("STREAM.CREATE.{name}"), &config).await?;
     assert!(made.get("error").is_none(), "{made}");
     Ok(())
 }
@@ -42,7 +42,7 @@ async fn has(server: &Server, messages: u64) -> Outcome {
 
 /// Which of `servers` follows.
 async fn follower(servers: &[Server], stream: &str) -> Outcome<usize> {
-    let info = api(&servers[0].client().await?, &format!("STREAM.INFO.{stream}"), "").await?;
+    let info = patient::api(&servers[0].client().await?, &format!("STREAM.INFO.{stream}"), "").await?;
     let leader = info.pointer("/cluster/leader").and_then(Value::as_str);
     let leader = leader.and_then(|name| name.strip_prefix('n')?.parse::<usize>().ok());
     Ok(leader.ok_or("no leader")? % servers.len())
@@ -87,8 +87,10 @@ fn a_replica_with_lost_files_is_copied_anew() -> Outcome {
             last += 20;
             servers[gone].restart().await?;
             has(&servers[gone], last).await?;
-            says(&servers[gone], "is whole again, and may vote").await?;
+            // It has the messages before it may vote, and the log has the lines of earlier rounds.
+            healthy(&servers[gone]).await?;
         }
+        says(&servers[gone], "is whole again, and may vote").await?;
         // It counts again: these two are a quorum.
         servers[other].kill().await?;
         let third = 3 - gone - other;
@@ -124,9 +126,7 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
         let jetstream = servers[0].jetstream().await?;
         let payload = vec![7; PAYLOAD];
         for _ in 0..50 {
-            let sent = (0..20).map(|_| jetstream.publish("S", payload.clone().into()));
-            let acks = try_join_all(sent).await?;
-            try_join_all(acks.into_iter().map(IntoFuture::into_future)).await?;
+            patient::store(&jetstream, "S", vec![payload.clone().into(); 20]).await?;
         }
         let damaged = follower(&servers, "S").await?;
         has(&servers[damaged], 1000).await?;
@@ -152,12 +152,12 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
 fn the_only_replica_goes_on_without_its_checkpoints_and_keeps_its_segments() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
-        let made = api(&servers[0].client().await?, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        let made = patient::api(&servers[0].client().await?, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
         assert!(made.get("error").is_none(), "{made}");
         let at = (follower(&servers, "S").await? + 2) % 3;
         let jetstream = servers[at].jetstream().await?;
         for _ in 0..100 {
-            jetstream.publish("S", vec![7; 8 * PAYLOAD].into()).await?.await?;
+            patient::store(&jetstream, "S", vec![vec![7; 8 * PAYLOAD].into()]).await?;
         }
         servers[at].interrupt().await?;
         let segments = segments(&jetstream_folder(&servers[at]).join("streams"))?;
@@ -187,7 +187,7 @@ fn the_loss_of_the_only_replica_is_reported() -> Outcome {
         let mut holders = BTreeSet::new();
         for name in ["A", "B", "C"] {
             let config = json!({ "name": name }).to_string();
-            let made = api(&client, &format!("STREAM.CREATE.{name}"), &config).await?;
+            let made = patient::api(&client, &format!("STREAM.CREATE.{name}"), &config).await?;
             holders.extend(made["cluster"]["leader"].as_str().map(str::to_owned));
         }
         assert_eq!(holders.len(), 3, "{holders:?}");
@@ -216,6 +216,13 @@ fn replicas_of_deleted_streams_are_removed() -> Outcome {
             make(&servers[0], name, "file").await?;
             fill(&servers[0].jetstream().await?, name, 1..=10).await?;
         }
+        // The other two are a quorum without this server.
+        let streams = jetstream_folder(&servers[2]).join("streams");
+        eventually("both folders", SOON, || async {
+            let folders = std::fs::read_dir(&streams).map_or(0, Iterator::count);
+            Ok((folders == 2).then_some(()))
+        })
+        .await?;
         servers[2].kill().await?;
         let client = servers[0].client().await?;
         eventually("the stream is deleted", SOON, || async {
@@ -226,7 +233,6 @@ fn replicas_of_deleted_streams_are_removed() -> Outcome {
             Ok(is_gone.then_some(()))
         })
         .await?;
-        let streams = jetstream_folder(&servers[2]).join("streams");
         assert_eq!(std::fs::read_dir(&streams)?.count(), 2);
         servers[2].restart().await?;
         eventually("only one folder", SOON, || async {
@@ -249,13 +255,15 @@ fn an_archive_becomes_a_stream_of_the_cluster() -> Outcome {
             ..Config::default()
         };
         let jetstream = servers[0].jetstream().await?;
-        let stream = jetstream.create_stream(config).await?;
-        stream.create_consumer(natterjack_tests::durable()).await?;
+        let stream = patient::retry("the stream", || jetstream.create_stream(config.clone())).await?;
+        patient::retry("the consumer", || {
+            stream.create_consumer(natterjack_tests::durable())
+        })
+        .await?;
         fill(&jetstream, "s.a", 1..=500).await?;
         let (mut asked, archive) = snapshot(&client).await?;
         asked["config"]["num_replicas"] = 3.into();
-        let gone = api(&client, "STREAM.DELETE.S", "").await?;
-        assert_eq!(gone["success"], true, "{gone}");
+        patient::delete(&client, "S").await?;
         let made = restore(&client, &asked, &archive).await?;
         assert_eq!(made["state"]["messages"], 500, "{made}");
         assert_eq!(made["config"]["subjects"], json!(["s.>"]), "{made}");
@@ -268,7 +276,7 @@ fn an_archive_becomes_a_stream_of_the_cluster() -> Outcome {
             has(server, 500).await?;
         }
         fill(&jetstream, "s.a", 501..=510).await?;
-        let info = api(&client, "CONSUMER.INFO.S.worker", "").await?;
+        let info = patient::api(&client, "CONSUMER.INFO.S.worker", "").await?;
         assert_eq!(info["num_pending"], 510, "{info}");
         Ok(())
     })

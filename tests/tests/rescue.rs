@@ -5,7 +5,8 @@ use std::time::Duration;
 use async_nats::Client;
 use async_nats::jetstream::stream::Config;
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, fill, newcomer, run_within, within};
+use natterjack_tests::patient::{fill, retry};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, newcomer, run_within, within};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -31,8 +32,16 @@ async fn stream(server: &Server, replicas: usize) -> Outcome {
         num_replicas: replicas,
         ..Config::default()
     };
-    server.jetstream().await?.create_stream(config).await?;
-    fill(&server.jetstream().await?, "S", 1..=50).await
+    let jetstream = server.jetstream().await?;
+    retry("the stream", || jetstream.create_stream(config.clone())).await?;
+    fill(&jetstream, "S", 1..=50).await?;
+    // The other two are a quorum without this server, and a rescue loses the messages that only they have.
+    eventually("all messages", SOON, || async {
+        let page = server.page("/jsz").await?;
+        let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
+        Ok((serde_json::from_str::<Value>(page)?["messages"] == 50).then_some(()))
+    })
+    .await
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, fill, run_within, within};
+use natterjack_tests::patient::{delete, fill};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, run_within, within};
 use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -103,7 +104,7 @@ fn an_old_list_does_not_revive_a_deleted_stream() -> Outcome {
         save_lists(&mut servers).await?;
         state_at(&servers[at], "S", 0).await?;
         done(&servers[at], "STREAM.INFO.KEPT", "").await?;
-        done(&servers[at], "STREAM.DELETE.S", "").await?;
+        delete(&servers[at].client().await?, "S").await?;
         let streams = servers[at].dir().join("store/jetstream/streams");
         eventually("only one folder", SOON, || async {
             Ok((std::fs::read_dir(&streams)?.count() == 1).then_some(()))

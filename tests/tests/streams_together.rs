@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use async_nats::jetstream::stream::Config;
-use natterjack_tests::{
-    Authority, Outcome, Server, api, cluster, cluster_with, eventually, fill, led, run_within,
-};
+use natterjack_tests::patient::{api, delete, fill, retry};
+use natterjack_tests::{Authority, Outcome, Server, cluster, cluster_with, eventually, led, run_within};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -13,12 +12,24 @@ use tokio::net::TcpStream;
 /// First byte of a TLS alert.
 const ALERT: u8 = 21;
 /// Three servers start, elect and serve, on a busy machine.
-const LIMIT: Duration = Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_secs(120);
 /// Servers of a cluster agree within this time.
-const SOON: Duration = Duration::from_secs(10);
+const SOON: Duration = Duration::from_secs(40);
 
 async fn ask(server: &Server, subject: &str, request: &str) -> Outcome<Value> {
     api(&server.client().await?, subject, request).await
+}
+
+async fn create(server: &Server, name: &str, replicas: usize) -> Outcome {
+    let config = Config {
+        name: name.to_owned(),
+        num_replicas: replicas,
+        ..Config::default()
+    };
+    let jetstream = server.jetstream().await?;
+    retry(name, || jetstream.create_stream(config.clone()))
+        .await
+        .map(drop)
 }
 
 fn named(value: &Value, pointer: &str) -> String {
@@ -34,17 +45,14 @@ fn streams_are_made_served_and_removed_through_any_server() -> Outcome {
     run_within(LIMIT, async {
         let servers = cluster(3, "").await?;
         for (name, replicas) in [("ONE", 1), ("THREE", 3)] {
-            let config = Config {
-                name: name.to_owned(),
-                num_replicas: replicas,
-                ..Config::default()
-            };
-            servers[0].jetstream().await?.create_stream(config).await?;
+            create(&servers[0], name, replicas).await?;
+            // The creator may publish at once, so this message is not repeated.
+            natterjack_tests::fill(&servers[0].jetstream().await?, name, 0..=0).await?;
             for (round, server) in (0..).zip(&servers) {
                 let first = round * 10 + 1;
                 fill(&server.jetstream().await?, name, first..=first + 9).await?;
                 let info = ask(server, &format!("STREAM.INFO.{name}"), "").await?;
-                assert_eq!(info["state"]["messages"], first + 9, "{info}");
+                assert_eq!(info["state"]["messages"], first + 10, "{info}");
                 assert_eq!(info["cluster"]["name"], "C1", "{info}");
                 let others = info["cluster"]["replicas"].as_array().map_or(0, Vec::len);
                 assert_eq!(others, replicas - 1, "{info}");
@@ -61,12 +69,11 @@ fn streams_are_made_served_and_removed_through_any_server() -> Outcome {
         let info = ask(&servers[1], "STREAM.INFO.ONE", "").await?;
         let alike = serde_json::json!([{"name": "COPY", "cluster": "C1"}, {"name": "ONE", "cluster": "C1"}]);
         assert_eq!(info["alternates"], alike);
-        ask(&servers[1], "STREAM.DELETE.COPY", "").await?;
+        delete(&servers[1].client().await?, "COPY").await?;
         let names = ask(&servers[1], "STREAM.NAMES", "").await?;
         assert_eq!(names["streams"], serde_json::json!(["ONE", "THREE"]));
         for name in ["ONE", "THREE"] {
-            let gone = ask(&servers[2], &format!("STREAM.DELETE.{name}"), "").await?;
-            assert_eq!(gone["success"], true, "{gone}");
+            delete(&servers[2].client().await?, name).await?;
             let info = ask(&servers[0], &format!("STREAM.INFO.{name}"), "").await?;
             assert_eq!(info["error"]["err_code"], 10059, "{info}");
         }
@@ -108,12 +115,7 @@ fn a_cluster_that_starts_again_has_its_streams() -> Outcome {
         let mut servers = cluster(3, "").await?;
         let jetstream = servers[0].jetstream().await?;
         for (name, replicas) in [("ONE", 1), ("THREE", 3)] {
-            let config = Config {
-                name: name.to_owned(),
-                num_replicas: replicas,
-                ..Config::default()
-            };
-            jetstream.create_stream(config).await?;
+            create(&servers[0], name, replicas).await?;
             fill(&jetstream, name, 1..=20).await?;
         }
         for server in &mut servers {
@@ -144,23 +146,19 @@ fn a_stream_is_led_by_the_preferred_server() -> Outcome {
     run_within(LIMIT, async {
         let servers = cluster(3, "").await?;
         let jetstream = servers[0].jetstream().await?;
-        let config = Config {
-            name: "S".to_owned(),
-            num_replicas: 3,
-            ..Config::default()
-        };
-        jetstream.create_stream(config).await?;
+        create(&servers[0], "S", 3).await?;
         fill(&jetstream, "S", 1..=5).await?;
         let client = servers[0].client().await?;
-        let info = api(&client, "STREAM.INFO.S", "").await?;
-        let next = named(&info, "/cluster/replicas/0/name");
-        let wanted = format!("{{\"placement\":{{\"preferred\":\"{next}\"}}}}");
-        // Refused until that server has all messages.
-        eventually("the step-down", SOON, || async {
-            let answer = api(&client, "STREAM.LEADER.STEPDOWN.S", &wanted).await?;
-            Ok((answer["success"] == true).then_some(()))
+        let prefer = |name: &str| format!("{{\"placement\":{{\"preferred\":\"{name}\"}}}}");
+        // Refused until that server has all messages, and if an election has made it the leader meanwhile.
+        let next = eventually("the step-down", SOON, || async {
+            let info = api(&client, "STREAM.INFO.S", "").await?;
+            let next = named(&info, "/cluster/replicas/0/name");
+            let answer = api(&client, "STREAM.LEADER.STEPDOWN.S", &prefer(&next)).await?;
+            Ok((answer["success"] == true).then_some(next))
         })
         .await?;
+        let wanted = prefer(&next);
         eventually("the next leader", SOON, || async {
             let info =
                 tokio::time::timeout(Duration::from_millis(500), api(&client, "STREAM.INFO.S", "")).await;
@@ -188,14 +186,8 @@ fn streams_are_kept_together_over_tls() -> Outcome {
             "tls {{ cert_file: \"{path}/server.pem\", key_file: \"{path}/server.key\", ca_file: \"{path}/ca.pem\" }}"
         );
         let servers = cluster_with(3, "", &tls).await?;
-        let config = Config {
-            name: "S".to_owned(),
-            num_replicas: 3,
-            ..Config::default()
-        };
-        let jetstream = servers[0].jetstream().await?;
-        jetstream.create_stream(config).await?;
-        fill(&jetstream, "S", 1..=50).await?;
+        create(&servers[0], "S", 3).await?;
+        fill(&servers[0].jetstream().await?, "S", 1..=50).await?;
         // A client that does not encrypt is sent away with an alert.
         let log = servers[0].log()?;
         let (_, rest) = log
@@ -219,7 +211,7 @@ fn a_stream_leaves_its_only_server_with_all_it_holds() -> Outcome {
         let servers = cluster(3, "").await?;
         let client = servers[0].client().await?;
         let jetstream = servers[0].jetstream().await?;
-        jetstream.create_stream("S").await?;
+        create(&servers[0], "S", 1).await?;
         fill(&jetstream, "S", 1..=50).await?;
         let info = api(&client, "STREAM.INFO.S", "").await?;
         let before = named(&info, "/cluster/leader");

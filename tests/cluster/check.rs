@@ -6,7 +6,8 @@ use std::time::Duration;
 use async_nats::jetstream::Context;
 use async_nats::jetstream::consumer::pull::OrderedConfig;
 use futures_util::StreamExt as _;
-use natterjack_tests::{Outcome, eventually, within};
+use natterjack_tests::patient::retry;
+use natterjack_tests::{Outcome, eventually};
 use serde_json::{Value, json};
 
 use crate::load::{STREAM, Told};
@@ -126,10 +127,14 @@ pub(crate) async fn check(cluster: &Cluster, told: &Told, replicas: usize) -> Ou
     let js = cluster.jetstream().await?;
     let mut first: Option<BTreeMap<u64, String>> = None;
     for name in &names {
-        if replicas > 1 {
-            lead(&js, name).await?;
-        }
-        let here = within(&format!("all messages of {name}"), HEALS, messages(&js)).await?;
+        // A request has a second, and an election may give the stream another leader.
+        let read = || async {
+            if replicas > 1 {
+                lead(&js, name).await?;
+            }
+            messages(&js).await
+        };
+        let here = retry(&format!("all messages of {name}"), read).await?;
         let mut lost = told
             .acknowledged
             .iter()

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
+use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
 use rustix::process::Signal;
 use serde_json::json;
@@ -451,7 +452,7 @@ async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
         max_bytes: 8 << 20,
         ..Default::default()
     };
-    js.create_stream(config).await?;
+    retry("the stream", || js.create_stream(config.clone())).await?;
     let begin = Instant::now();
     cluster.fill_disk(n, true)?;
     // Space laid out for the journal already has to be used up.

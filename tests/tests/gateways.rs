@@ -7,8 +7,9 @@ use std::time::Duration;
 use async_nats::jetstream::stream::{Config, Placement, Source};
 use async_nats::{Client, Subscriber};
 use futures_util::{FutureExt as _, StreamExt as _};
+use natterjack_tests::patient::{fill, retry};
 use natterjack_tests::{
-    Authority, Options, Outcome, Server, eventually, free_ports, led, run_within, settled, within,
+    Authority, Options, Outcome, Server, eventually, free_ports, joined, led, run_within, settled, within,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -237,9 +238,9 @@ fn clusters_keep_streams_together() -> Outcome {
             (None, "b2", "B"),
         ];
         let servers = clusters(&members, "jetstream { store_dir: store }", "").await?;
+        joined(&servers).await?;
         let mut contexts = Vec::new();
         for server in &servers {
-            led(server).await?;
             contexts.push(async_nats::jetstream::new(server.client().await?));
         }
         // A stream is made where its client is, or where it says.
@@ -257,7 +258,7 @@ fn clusters_keep_streams_together() -> Outcome {
             (&contexts[3], "there", None, "B"),
             (&contexts[1], "placed", Some("B"), "B"),
         ] {
-            let stream = context.create_stream(config(name, cluster)).await?;
+            let stream = retry(name, || context.create_stream(config(name, cluster))).await?;
             let found = stream
                 .cached_info()
                 .cluster
@@ -268,11 +269,7 @@ fn clusters_keep_streams_together() -> Outcome {
         // Everybody publishes to all of them, and has what is in them.
         for context in &contexts {
             for name in ["here", "there", "placed"] {
-                let published = eventually("the interest", KNOWN, || async {
-                    let acknowledged = context.publish(format!("{name}.x"), "x".into()).await?;
-                    Ok(acknowledged.await.ok())
-                });
-                published.await?;
+                fill(context, &format!("{name}.x"), 1..=1).await?;
             }
         }
         let copy = Config {
@@ -283,11 +280,13 @@ fn clusters_keep_streams_together() -> Outcome {
             }),
             ..Config::default()
         };
-        contexts[0].create_stream(copy).await?;
+        retry("the mirror", || contexts[0].create_stream(copy.clone())).await?;
         for context in &contexts {
             eventually("the copy", KNOWN, || async {
-                let mut stream = context.get_stream("copy").await?;
-                Ok((stream.info().await?.state.messages == 4).then_some(()))
+                let stream = context.get_stream("copy").await.ok();
+                Ok(stream
+                    .filter(|stream| stream.cached_info().state.messages == 4)
+                    .map(drop))
             })
             .await?;
         }
@@ -350,8 +349,11 @@ fn streams_are_copied_from_clusters_of_nats_server() -> Outcome {
         // Each cluster has a list of its own, and says so.
         assert!(contexts[1].get_stream("origin").await.is_err());
         assert!(contexts[0].get_stream("mirror").await.is_err());
-        assert!(servers[3].log()?.contains("has a list of streams of its own"));
-        Ok(())
+        let warning = "has a list of streams of its own";
+        eventually(warning, KNOWN, || async {
+            Ok(servers[3].log()?.contains(warning).then_some(()))
+        })
+        .await
     })
 }
 

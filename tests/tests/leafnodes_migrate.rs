@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, free_ports, newcomer, run_within, within};
+use natterjack_tests::{
+    Outcome, Server, api, cluster, eventually, free_ports, newcomer, patient, run_within, within,
+};
 use serde_json::{Value, json};
 
 use super::{KNOWN, connected, start};
@@ -70,7 +72,7 @@ fn streams_are_led_where_the_hub_is_reached() -> Outcome {
         .await?;
         let consumer =
             json!({ "stream_name": "S", "config": { "durable_name": "c", "ack_policy": "explicit" } });
-        let _made: Value = api(&client, "CONSUMER.DURABLE.CREATE.S.c", &consumer.to_string()).await?;
+        patient::api(&client, "CONSUMER.DURABLE.CREATE.S.c", &consumer.to_string()).await?;
         let (stream, consumer) = ("STREAM.INFO.S", "CONSUMER.INFO.S.c");
         prefer_third(&servers[0], "STREAM.LEADER.STEPDOWN.S", stream).await?;
         prefer_third(&servers[0], "CONSUMER.LEADER.STEPDOWN.S.c", consumer).await?;

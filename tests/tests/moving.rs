@@ -1,10 +1,11 @@
 //! Streams carried by the commands `import` and `export` between stopped servers: every message, sequence and consumer is the same.
 //! With `NATS_PEER` that program fills the first folder, and reads the last one.
 
+use async_nats::Client;
 use async_nats::jetstream::kv;
-use async_nats::{Client, HeaderMap};
 use natterjack_tests::{
-    Options, Outcome, Server, api, eventually, finish, free_ports, led, run_within, server_binary,
+    Options, Outcome, Server, api, eventually, finish, free_ports, joined, led, patient, run_within,
+    server_binary,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -29,7 +30,7 @@ async fn launch(executable: Option<PathBuf>, store: &Path) -> Outcome<Server> {
 }
 
 async fn ask(client: &Client, subject: &str, request: Value) -> Outcome<Value> {
-    let answer = api(client, subject, &request.to_string()).await?;
+    let answer = patient::api(client, subject, &request.to_string()).await?;
     if answer["error"].is_null() {
         Ok(answer)
     } else {
@@ -38,18 +39,8 @@ async fn ask(client: &Client, subject: &str, request: Value) -> Outcome<Value> {
 }
 
 async fn publish(client: &Client, subject: String, headers: &[(&str, &str)], payload: Vec<u8>) -> Outcome {
-    let mut block = HeaderMap::new();
-    for (name, value) in headers {
-        block.append(*name, *value);
-    }
-    let ack = if headers.is_empty() {
-        client.request(subject, payload.into()).await?
-    } else {
-        client
-            .request_with_headers(subject, block, payload.into())
-            .await?
-    };
-    let ack: Value = serde_json::from_slice(&ack.payload)?;
+    let ack = patient::publish(client, &subject, headers, payload.into()).await?;
+    let ack: Value = serde_json::from_slice(&ack)?;
     if ack["error"].is_null() {
         Ok(())
     } else {
@@ -362,7 +353,8 @@ async fn three(program: Option<&Path>, dir: &Path) -> Outcome<Vec<Server>> {
     let mut servers = Vec::new();
     for (number, port) in (1..).zip(&ports) {
         let config = format!(
-            "server_name: n{number}\ncluster {{ name: C, listen: \"127.0.0.1:{port}\", routes: [{}] }}",
+            "server_name: n{number}, http_port: -1\n\
+             cluster {{ name: C, listen: \"127.0.0.1:{port}\", routes: [{}] }}",
             routes.join(", ")
         );
         servers.push(
@@ -423,6 +415,7 @@ fn streams_move_out_of_stopped_clusters() -> Outcome {
         for program in [None, peer()].into_iter().take(1 + usize::from(peer().is_some())) {
             let dir = tempfile::tempdir()?;
             let mut servers = three(program.as_deref(), dir.path()).await?;
+            joined(&servers).await?;
             let before = fill_cluster(&servers[0].client().await?).await?;
             for server in &mut servers {
                 server.terminate().await?;
@@ -493,6 +486,7 @@ fn killed_members_keep_the_messages_of_their_logs() -> Outcome {
     run_within(LIMIT, async {
         let dir = tempfile::tempdir()?;
         let mut servers = three(None, dir.path()).await?;
+        joined(&servers).await?;
         let client = servers[0].client().await?;
         fill_cluster(&client).await?;
         for _ in 0..4 {

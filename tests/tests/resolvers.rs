@@ -4,7 +4,8 @@ use crate::tokens::{Operator, credentials, token, unix_s};
 use async_nats::{Client, ConnectOptions};
 use futures_util::StreamExt;
 use natterjack_tests::{
-    Authority, Options, Outcome, Server, api, eventually, fill, free_ports, run, run_within, settled, within,
+    Authority, Options, Outcome, Server, api, eventually, free_ports, patient, run, run_within, settled,
+    within,
 };
 use nkeys::KeyPair;
 use serde_json::json;
@@ -193,7 +194,7 @@ async fn make_stream(client: &Client, replicas: usize) -> Outcome {
         Ok(made.ok().filter(|made| made.get("error").is_none()))
     })
     .await?;
-    fill(&async_nats::jetstream::new(client.clone()), "S", 1..=3).await
+    patient::fill(&async_nats::jetstream::new(client.clone()), "S", 1..=3).await
 }
 
 #[test]

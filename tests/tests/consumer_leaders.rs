@@ -442,10 +442,15 @@ fn nak_delays_survive_a_step_down_of_the_stream_leader() -> Outcome {
         nak_with_delays(&servers[0], &limits).await?;
         let before = leader(&client, "STREAM.INFO.S").await?;
         // A leader may be elected again after it stepped down.
-        eventually("another leader", LIMIT, || async {
+        retry("the step-down", || async {
             let done = api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
-            let has_moved = leader(&client, "STREAM.INFO.S").await? != before;
-            Ok((done["success"] == true && has_moved).then_some(()))
+            if done["success"] != true {
+                return Outcome::Err(done.to_string().into());
+            }
+            eventually("another leader", SOON, || async {
+                Ok((leader(&client, "STREAM.INFO.S").await? != before).then_some(()))
+            })
+            .await
         })
         .await?;
         for name in ["long", "short"] {

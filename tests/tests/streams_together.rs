@@ -66,7 +66,12 @@ fn streams_are_made_served_and_removed_through_any_server() -> Outcome {
         let again = ask(&servers[1], "STREAM.CREATE.COPY", mirror).await?;
         assert_eq!(again["config"]["name"], "COPY", "{again}");
         assert_eq!(again.get("did_create"), None, "{again}");
-        let info = ask(&servers[1], "STREAM.INFO.ONE", "").await?;
+        // The server of ONE may apply the list later than those that have answered.
+        let info = eventually("the alternates", SOON, || async {
+            let info = ask(&servers[1], "STREAM.INFO.ONE", "").await?;
+            Ok(info.get("alternates").is_some().then_some(info))
+        })
+        .await?;
         let alike = serde_json::json!([{"name": "COPY", "cluster": "C1"}, {"name": "ONE", "cluster": "C1"}]);
         assert_eq!(info["alternates"], alike);
         delete(&servers[1].client().await?, "COPY").await?;

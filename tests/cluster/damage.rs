@@ -28,6 +28,8 @@ pub(crate) enum Harm {
 pub(crate) enum Files {
     /// The log that servers agree by, with their votes.
     Log,
+    /// The same log as a whole: putting it back also removes its later files.
+    WholeLog,
     /// Messages.
     Messages,
     /// Checkpoints, snapshots and indexes.
@@ -50,6 +52,7 @@ pub(crate) const ALL: &[(Harm, Files)] = &[
     (Harm::Flip, Files::Log),
     (Harm::Old, Files::State),
     (Harm::Truncate, Files::State),
+    (Harm::Old, Files::WholeLog),
 ];
 
 impl Files {
@@ -59,6 +62,7 @@ impl Files {
         let is_log = path.components().any(|part| part.as_os_str() == "_js_");
         match self {
             Self::Log => name.ends_with(".jnl") || name.ends_with(".blk") && is_log,
+            Self::WholeLog => name == "NEWEST" || Self::Log.has(path),
             Self::Messages => {
                 name.starts_with("seg-") && name.ends_with(".dat") || name.ends_with(".blk") && !is_log
             }
@@ -149,6 +153,15 @@ impl Cluster {
         // One file, but all that tell of the state, and all that are old: they come from one backup.
         let is_one = files != Files::State && how != Harm::Old;
         let from = if how == Harm::Old { &old } else { &store };
+        if files == Files::WholeLog {
+            for path in files.all(&store)? {
+                let part = path.strip_prefix(&store)?;
+                if !old.join(part).exists() {
+                    std::fs::remove_file(&path)?;
+                    harmed.push(part.display().to_string());
+                }
+            }
+        }
         for path in files.all(from)? {
             let part = path.strip_prefix(from)?;
             let is_harmed = match how {
@@ -183,7 +196,7 @@ impl Cluster {
     fn copy_store(&self, n: usize) -> Outcome {
         let folder = &self.nodes[n].folder;
         let (store, old) = (folder.join("store"), folder.join("old"));
-        for files in [Files::Log, Files::Messages, Files::State] {
+        for files in [Files::WholeLog, Files::Messages, Files::State] {
             for path in files.all(&store)? {
                 let copy = old.join(path.strip_prefix(&store)?);
                 std::fs::create_dir_all(copy.parent().ok_or("no folder")?)?;

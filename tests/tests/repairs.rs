@@ -104,6 +104,41 @@ fn a_replica_with_lost_files_is_copied_anew() -> Outcome {
     })
 }
 
+/// Copies the files of the folder `from` to the new folder `to`.
+fn copy_folder(from: &Path, to: &Path) -> Outcome {
+    std::fs::create_dir(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        std::fs::copy(entry.path(), to.join(entry.file_name()))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_replica_with_an_old_journal_is_copied_anew() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        make(&servers[0], "S", "file").await?;
+        fill(&servers[0].jetstream().await?, "S", 1..=100).await?;
+        let old = follower(&servers, "S").await?;
+        let journal = jetstream_folder(&servers[old]).join("journal");
+        let backup = servers[old].dir().join("backup");
+        has(&servers[old], 100).await?;
+        servers[old].interrupt().await?;
+        copy_folder(&journal, &backup)?;
+        fill(&servers[(old + 1) % 3].jetstream().await?, "S", 101..=120).await?;
+        servers[old].restart().await?;
+        has(&servers[old], 120).await?;
+        servers[old].interrupt().await?;
+        lose(&journal)?;
+        std::fs::rename(&backup, &journal)?;
+        servers[old].restart().await?;
+        says(&servers[old], "put back to an earlier state").await?;
+        says(&servers[old], "is whole again, and may vote").await?;
+        has(&servers[old], 120).await
+    })
+}
+
 /// Segments with messages under `folder`.
 fn segments(folder: &Path) -> Outcome<Vec<PathBuf>> {
     let mut found = Vec::new();

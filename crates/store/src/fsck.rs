@@ -78,7 +78,7 @@ pub fn check(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>)
         report.damage.push(format!("{}: {text}", root.display()));
     }
     let pool = pool(disk, root, encryption)?;
-    let journal = recover::read(disk, &root.join("journal"), pool.vault.as_deref())?;
+    let journal = recover::read(disk, root, pool.vault.as_deref())?;
     report.entries = journal.entries.values().map(|e| e.len() as u64).sum();
     report.damage.extend(journal.damage);
     for entry in journal.entries.values().flatten() {

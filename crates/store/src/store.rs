@@ -171,7 +171,7 @@ impl Store {
         options: &StoreOptions,
         is_stepped: bool,
     ) -> io::Result<Self> {
-        let journal_dir = root.join("journal");
+        let journal_dir = root.join(recover::FOLDER);
         let numbers = folder_numbers(disk.as_ref(), &root.join("streams"))?;
         let is_alone = !numbers.is_empty() && !is_listed(disk.as_ref(), &journal_dir);
         for dir in [root, &journal_dir, &root.join("streams"), &root.join("groups")] {
@@ -183,7 +183,7 @@ impl Store {
             recover::refuse_sealed(disk.as_ref(), &journal_dir)?;
         }
         let vault = open_vault(disk.as_ref(), root, options.encryption.as_ref(), &damage)?.map(Arc::new);
-        let recovered = recover::recover(&disk, &journal_dir, vault.as_deref())?;
+        let recovered = recover::recover(&disk, root, vault.as_deref())?;
         for text in recovered.damage {
             damage.note(text);
         }

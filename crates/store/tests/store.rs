@@ -24,5 +24,6 @@ mod relaxed;
 mod replay;
 mod replicas;
 mod reused;
+mod rollback;
 mod sealed;
 mod snapshot;

@@ -56,7 +56,7 @@ pub fn export(
 ) -> io::Result<()> {
     let pool = pool(disk, root, encryption)?;
     let vault = pool.vault.as_deref();
-    let mut journal = recover::read(disk, &root.join("journal"), vault)?.entries;
+    let mut journal = recover::read(disk, root, vault)?.entries;
     export_from(disk, root, &pool, &mut journal, each)?;
     let streams: BTreeSet<GroupId> = numbers(disk.as_ref(), &root.join("streams"))?;
     let asides = quarantined::streams(disk.as_ref(), root)?;
@@ -93,7 +93,7 @@ pub fn export_groups(
     each: &mut dyn FnMut(&Exported<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
     let pool = pool(disk, root, encryption)?;
-    let mut journal = recover::read(disk, &root.join("journal"), pool.vault.as_deref())?.entries;
+    let mut journal = recover::read(disk, root, pool.vault.as_deref())?.entries;
     export_from(disk, root, &pool, &mut journal, each)
 }
 

@@ -96,6 +96,12 @@ impl Files {
         self.newest.record().lost
     }
 
+    /// Number of the last write of `NEWEST`, if it names file `id`.
+    pub(super) fn count_if_named(&self, id: u64) -> Option<u64> {
+        let record = self.newest.record();
+        (record.id == id).then_some(record.count)
+    }
+
     /// Notes that file `id` is full.
     pub(crate) fn add_full(&mut self, id: u64, contents: Contents) {
         self.full.insert(id, contents);

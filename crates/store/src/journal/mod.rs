@@ -21,6 +21,7 @@ pub(crate) mod source;
 mod stats;
 mod tail;
 pub(crate) mod waiting;
+mod witness;
 mod work;
 mod writer;
 
@@ -201,6 +202,8 @@ pub(crate) struct Start {
     pub(crate) heads: HashMap<GroupId, part::ReplicaHead>,
     /// Content of the file that names the journal file in use.
     pub(crate) newest: newest::Record,
+    /// Path of the file that records how far the journal was durable.
+    pub(crate) witness: PathBuf,
 }
 
 impl Journal {
@@ -226,11 +229,12 @@ impl Journal {
         });
         let held = reserve::Reserve::new(Arc::clone(&disk), dir.join(RESERVE), settings.reserve_bytes);
         let room = room::Room::new(Arc::clone(&disk), dir.clone());
+        let witness = witness::Witness::new(Arc::clone(&disk), std::mem::take(&mut start.witness));
         let mut files = Files::new(disk, vault, &dir, SPARES_MAX, start.newest);
         for (id, contents) in std::mem::take(&mut start.files) {
             files.add_full(id, contents);
         }
-        let writer = writer::Writer::new(Arc::clone(&shared), settings, files, held, room, start);
+        let writer = writer::Writer::new(Arc::clone(&shared), settings, files, held, room, witness, start);
         if settings.is_stepped {
             return Ok(Self {
                 shared,

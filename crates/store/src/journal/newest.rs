@@ -22,7 +22,7 @@ const CHECKED: usize = 40;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Record {
     /// Counts the writes; the copy with the higher one counts.
-    count: u64,
+    pub(super) count: u64,
     /// The journal file in use; 0 if no file is needed.
     pub(super) id: u64,
     /// Its size when it came into use, bytes. Files never shrink.

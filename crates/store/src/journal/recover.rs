@@ -18,8 +18,9 @@ use super::frame::{BODY_AT, Frame, Kind};
 use super::held::{Contents, Spans};
 use super::newest::{self, Newest, Record};
 use super::part::{ReplicaHead, kept};
-use super::scan::{Found, How, Scan};
+use super::scan::{Found, How, Note, Scan};
 use super::waiting::Waiting;
+use super::witness::{self, Claim};
 use crate::batch::{Batch, EntryBody};
 use crate::codec::unknown_format;
 use crate::disk::{Disk, is_full};
@@ -27,6 +28,9 @@ use crate::ids::{GroupId, LogIndex, Seq};
 use crate::record::{self, NewRecord, RecordView, flags};
 use crate::seal::Vault;
 use crate::seeded;
+
+/// Name of the journal's folder in the store.
+pub(crate) const FOLDER: &str = "journal";
 
 /// Result of reading the journal.
 #[derive(Debug)]
@@ -59,20 +63,22 @@ pub(crate) struct Recovered {
     unsure: Vec<(u64, u64, Bytes)>,
 }
 
-/// Reads all files of `dir` and overwrites frames after an interrupted write.
-pub(crate) fn recover(disk: &Arc<dyn Disk>, dir: &Path, vault: Option<&Vault>) -> io::Result<Recovered> {
-    let mut recovered = read(disk, dir, vault)?;
+/// Reads the journal of the store in `root` and overwrites frames after an interrupted write.
+pub(crate) fn recover(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> io::Result<Recovered> {
+    let mut recovered = read(disk, root, vault)?;
+    let dir = &root.join(FOLDER);
     // First, since it says that files are lost that will be gone.
     recovered.name_newest(disk, dir)?;
     recovered.cut_off(disk, dir)?;
     Ok(recovered)
 }
 
-/// Reads all files of `dir`, changing nothing.
+/// Reads the journal of the store in `root`, changing nothing.
 ///
 /// # Errors
 /// As the disk says, and when a file is encrypted and `vault` does not open it.
-pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path, vault: Option<&Vault>) -> io::Result<Recovered> {
+pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> io::Result<Recovered> {
+    let dir = &root.join(FOLDER);
     let mut ids: Vec<u64> = disk.list(dir)?.iter().filter_map(|n| files::id_of(n)).collect();
     ids.sort_unstable();
     let newest = newest::read(disk.as_ref(), dir)?;
@@ -98,6 +104,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path, vault: Option<&Vault>) -> i
             released: HashMap::new(),
             heads: HashMap::new(),
             newest: newest.record,
+            witness: root.join(witness::NAME),
         },
         named: newest,
         heads: HashMap::new(),
@@ -124,16 +131,9 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path, vault: Option<&Vault>) -> i
     for id in &scan.sealed {
         contents.entry(*id).or_insert_with(unread).sealed = true;
     }
-    for mut note in scan.notes {
-        // A gap is damage if a durable frame follows it.
-        if note.behind < synced {
-            contents.entry(note.file).or_default().damaged = true;
-            recovered.lossy |= note.lossy;
-            recovered.has_gap |= note.lossy;
-            recovered.damage.push(std::mem::take(&mut note.text));
-        }
-    }
-    recovered.note_newest(found.last().map_or(0, |f| f.file), &scan.sizes);
+    recovered.note_damage(std::mem::take(&mut scan.notes), synced, &mut contents);
+    let claim = witness::read(disk.as_ref(), &recovered.start.witness)?;
+    recovered.note_losses(found.last().map_or(0, |f| f.file), &scan, claim);
     let heads = found.iter().filter(|item| item.frame.kind == Kind::Head);
     recovered.heads = heads
         .map(|item| (item.frame.group, kept(&item.frame, item.file, Bytes::new())))
@@ -151,7 +151,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, dir: &Path, vault: Option<&Vault>) -> i
 fn lost_newest(newest: newest::Found, last_file: u64, sizes: &HashMap<u64, u64>) -> Option<String> {
     let Record { id, bytes, .. } = newest.record;
     // Entries in a later file come from an earlier version, which frees files without telling.
-    if id == 0 || id < last_file || !newest.is_whole || seeded::has("newest-forgotten") {
+    if id == 0 || id < last_file || !newest.is_whole {
         return None;
     }
     let loss = match sizes.get(&id) {
@@ -163,6 +163,18 @@ fn lost_newest(newest: newest::Found, last_file: u64, sizes: &HashMap<u64, u64>)
     Some(format!(
         "journal {name}: the newest file {loss}; the last entries may be missing"
     ))
+}
+
+/// Describes the loss of a journal whose last frame is `end`, if the witness has seen a later one.
+fn lost_end(newest: &newest::Found, claim: Claim, end: u64) -> Option<String> {
+    // A damaged copy of `NEWEST` may have been the write that voids the claim.
+    let holds = newest.is_whole && newest.record.count <= claim.count;
+    (holds && end < claim.frame).then(|| {
+        format!(
+            "journal: it ends with entry {end}, though entry {} was on disk; it was put back to an earlier state, or lost its end",
+            claim.frame
+        )
+    })
 }
 
 /// Fails if a file is encrypted, for stores opened without a key.
@@ -211,14 +223,29 @@ fn whole_until(found: &[Found], first: u64, synced: u64) -> usize {
 }
 
 impl Recovered {
-    /// Reports the loss of the newest file, and determines which one to name. `last_file` is the last with entries, and
-    /// `sizes` has all that can be read.
-    fn note_newest(&mut self, last_file: u64, sizes: &HashMap<u64, u64>) {
-        if let Some(text) = lost_newest(self.named, last_file, sizes) {
+    /// Reports gaps that a durable frame follows.
+    fn note_damage(&mut self, notes: Vec<Note>, synced: u64, contents: &mut HashMap<u64, Contents>) {
+        for note in notes.into_iter().filter(|note| note.behind < synced) {
+            contents.entry(note.file).or_default().damaged = true;
+            self.lossy |= note.lossy;
+            self.has_gap |= note.lossy;
+            self.damage.push(note.text);
+        }
+    }
+
+    /// Reports losses that the remaining files do not show, and determines the next content of `NEWEST`. `last_file` is the
+    /// last with entries.
+    fn note_losses(&mut self, last_file: u64, scan: &Scan<'_>, claim: Claim) {
+        let end = self.start.last_lsn.max(scan.follows);
+        let loss = lost_newest(self.named, last_file, &scan.sizes);
+        let loss = loss.or_else(|| lost_end(&self.named, claim, end));
+        if let Some(text) = loss.filter(|_| !seeded::has("newest-forgotten")) {
             (self.lossy, self.has_gap) = (true, true);
             self.damage.push(text);
         }
         let newest = &mut self.start.newest;
+        // The next write must void the claim, also after `NEWEST` was lost or put back.
+        newest.count = newest.count.max(claim.count);
         if self.has_gap {
             newest.lost = self.start.next_lsn - 1;
         }

@@ -74,6 +74,8 @@ pub(crate) struct Scan<'a> {
     pub(crate) sizes: HashMap<u64, u64>,
     /// First frame of the oldest file.
     pub(crate) first_lsn: Option<u64>,
+    /// Highest frame that a file follows; the file with that frame may be freed.
+    pub(crate) follows: u64,
     /// The previous file and its last frame.
     before: Option<(u64, u64)>,
     last_lsn: u64,
@@ -141,6 +143,7 @@ impl<'a> Scan<'a> {
         };
         self.sizes.insert(id, content.len() as u64);
         self.first_lsn.get_or_insert(header.first_lsn);
+        self.follows = self.follows.max(header.follows);
         self.note_blank(header.follows);
         let codec = self.codec(id, &header)?;
         let places = self.frames(id, &header, &codec, &mut content);

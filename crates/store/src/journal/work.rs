@@ -90,6 +90,7 @@ impl Writer {
         if work.stop {
             self.mark();
         }
+        self.update_witness(work.stop);
         !work.stop
     }
 
@@ -134,7 +135,8 @@ impl Writer {
             let sync_at = self
                 .dirty_since
                 .and_then(|since| since.checked_add(self.unsynced_for()));
-            let Some(due) = sync_at.into_iter().chain(self.look_at).min() else {
+            let times = [sync_at, self.look_at, self.witness.due];
+            let Some(due) = times.into_iter().flatten().min() else {
                 self.shared.wake.wait(&mut queue);
                 continue;
             };
@@ -142,9 +144,10 @@ impl Writer {
                 drop(queue);
                 if sync_at == Some(due) {
                     self.sync_now();
-                } else {
+                } else if self.look_at == Some(due) {
                     self.look_for_space();
                 }
+                self.update_witness(false);
                 queue = self.shared.queue.lock();
             }
         }

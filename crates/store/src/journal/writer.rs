@@ -19,6 +19,7 @@ use super::room::Room;
 use super::round::{Round, Size, is_command};
 use super::source::Source;
 use super::tail::{Tail, piece_bytes};
+use super::witness::Witness;
 use super::{AppendError, Pending, Settings, Shared, Start, SyncMode};
 use crate::batch::EntryBody;
 use crate::disk::pieces::Pieces;
@@ -104,6 +105,7 @@ pub(super) struct Writer {
     pub(super) files: Files,
     pub(super) reserve: Reserve,
     pub(super) room: Room,
+    pub(super) witness: Witness,
     pieces: Pieces,
     pub(super) current: Option<Current>,
     pub(super) next_lsn: u64,
@@ -141,6 +143,7 @@ impl Writer {
         files: Files,
         reserve: Reserve,
         room: Room,
+        witness: Witness,
         start: Start,
     ) -> Self {
         let Start {
@@ -158,6 +161,7 @@ impl Writer {
             files,
             reserve,
             room,
+            witness,
             pieces: Pieces::new(piece_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
@@ -486,6 +490,8 @@ impl Writer {
     /// Notes that everything written is durable.
     pub(super) fn note_synced(&mut self) {
         self.synced = self.next_lsn - 1;
+        // Not `synced`, which may be a frame that recovery has cut.
+        self.witness.durable = self.last_lsn;
         self.shared.synced.store(self.synced, Ordering::Release);
         self.dirty_since = None;
         self.is_behind = false;
@@ -603,6 +609,7 @@ mod tests {
             released: HashMap::new(),
             heads: HashMap::new(),
             newest: super::super::newest::Record::default(),
+            witness: dir.join("WITNESS"),
         };
         Journal::start(Arc::new(OsDisk), dir, settings, None, start).unwrap()
     }

@@ -1,0 +1,129 @@
+//! The file `WITNESS` records how far the journal was durable. It lies outside the journal's folder, since a journal that
+//! was put back to an earlier state looks whole by itself.
+//!
+//! The writer never syncs the file: an outdated or missing claim only proves less.
+
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::writer::Writer;
+use crate::codec::{In, Out, seal, unseal};
+use crate::disk::{Disk, DiskFile, read_file};
+
+/// Name of the file in the store's folder.
+pub(super) const NAME: &str = "WITNESS";
+const MAGIC: [u8; 8] = *b"NJWITN01";
+/// Delay between a change of the claim and its write.
+const DELAY: Duration = Duration::from_secs(1);
+/// The same in steps of a simulation, which must not depend on the clock.
+const DELAY_STEPS: u32 = 16;
+
+/// Content of the file. The default claims nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) struct Claim {
+    /// Number of the write of `NEWEST` that named the file in use. A later write voids the claim: the journal may have
+    /// freed that file, and then uses frame numbers again.
+    pub(super) count: u64,
+    /// Last durable frame.
+    pub(super) frame: u64,
+}
+
+impl Claim {
+    fn encode(self) -> Vec<u8> {
+        let mut out = Out::default();
+        out.u64(self.count);
+        out.u64(self.frame);
+        seal(MAGIC, &out.0)
+    }
+
+    fn decode(file: &[u8]) -> Option<Self> {
+        let mut fields = In(unseal(MAGIC, file)?);
+        Some(Self {
+            count: fields.u64()?,
+            frame: fields.u64()?,
+        })
+    }
+}
+
+/// Reads the file. A missing or damaged one claims nothing: a power cut can leave either.
+///
+/// # Errors
+/// As the disk says.
+pub(super) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Claim> {
+    match read_file(disk, path) {
+        Ok(file) => Ok(Claim::decode(&file).unwrap_or_default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Claim::default()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Writes the file.
+#[derive(Debug)]
+pub(super) struct Witness {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    file: Option<Arc<dyn DiskFile>>,
+    /// Last valid frame that a sync of this start covered; 0 before the first.
+    pub(super) durable: u64,
+    written: Claim,
+    /// Time of the next write, while the file is outdated.
+    pub(super) due: Option<Instant>,
+    /// Steps of a simulation since the file is outdated.
+    steps: u32,
+}
+
+impl Witness {
+    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Self {
+        Self {
+            disk,
+            path,
+            file: None,
+            durable: 0,
+            written: Claim::default(),
+            due: None,
+            steps: 0,
+        }
+    }
+
+    /// Starts the delay, and returns whether it is over.
+    fn is_due(&mut self, is_stepped: bool) -> bool {
+        if is_stepped {
+            self.steps += 1;
+            return self.steps >= DELAY_STEPS;
+        }
+        let now = Instant::now();
+        *self.due.get_or_insert_with(|| now + DELAY) <= now
+    }
+
+    fn write(&mut self, claim: Claim) -> io::Result<()> {
+        (self.written, self.due, self.steps) = (claim, None, 0);
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => self.disk.open(&self.path)?,
+        };
+        file.write_at(&mut [IoSlice::new(&claim.encode())], 0)?;
+        self.file = Some(file);
+        Ok(())
+    }
+}
+
+impl Writer {
+    /// Writes an outdated witness once its delay is over, or at once if the journal `stops`.
+    pub(super) fn update_witness(&mut self, stops: bool) {
+        // Without a file in use, the journal may already have freed the last durable frame.
+        let current = self.current.as_ref();
+        let count = current.and_then(|current| self.files.count_if_named(current.id));
+        let frame = self.witness.durable;
+        let claim = count.map(|count| Claim { count, frame });
+        let Some(claim) = claim.filter(|claim| frame > 0 && *claim != self.witness.written) else {
+            self.witness.due = None;
+            return;
+        };
+        if stops || self.witness.is_due(self.settings.is_stepped) {
+            // After a failure the file proves less until the journal grows again.
+            let _outdated = self.witness.write(claim);
+        }
+    }
+}

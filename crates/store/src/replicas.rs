@@ -46,7 +46,7 @@ impl Store {
     fn find_member(&self, id: GroupId, was_alone: bool) -> Found {
         let head = self.members.heads.get(&id).cloned();
         let entries = self.recovered.lock().remove(&id).unwrap_or_default();
-        // A head is written before a replica's first entry. A missing journal file looks like one that was freed.
+        // A head is written before a replica's first entry. `NEWEST` may not list the file that had it.
         let has_lost_head = !was_alone && head.is_none() && !entries.is_empty();
         Found {
             was_alone: was_alone && head.is_none(),

@@ -37,7 +37,7 @@ fn open(disk: &SimDisk) -> Store {
     Store::open_stepped(Arc::new(disk.clone()), Path::new(ROOT), &options).unwrap()
 }
 
-/// Appends `count` entries, each with a sync of its own. About ten fill a file.
+/// Appends `count` entries, each with a sync of its own. A few fill a file.
 fn append(store: &Store, log: &MemberLog, count: u64) {
     for _ in 0..count {
         let record = LogRecord {
@@ -128,6 +128,23 @@ fn an_old_newest_file_is_damage() {
 }
 
 #[test]
+fn a_lost_file_with_only_a_newer_vote_is_damage() {
+    let disk = SimDisk::default();
+    let store = open(&disk);
+    let [log, busy] = [GROUP, GroupId(2)].map(|id| store.member_group(id).unwrap());
+    // The first file keeps the replica's entries and its earlier vote.
+    append(&store, &log, 2);
+    append(&store, &busy, 25);
+    log.keep_vote(Bytes::from_static(b"newer vote"), Box::new(|told| told.unwrap()));
+    append(&store, &busy, 25);
+    store.shutdown();
+    let has_vote = |(_, content): &(PathBuf, Vec<u8>)| content.windows(10).any(|w| w == b"newer vote");
+    let (path, _) = journal(&disk).into_iter().find(has_vote).unwrap();
+    disk.remove(&path).unwrap();
+    assert_noticed(&disk, &path.file_name().unwrap().to_string_lossy());
+}
+
+#[test]
 fn a_running_store_writes_the_witness_once_and_rests() {
     let disk = SimDisk::default();
     let store = Store::open(Arc::new(disk.clone()), Path::new(ROOT), &StoreOptions::default()).unwrap();
@@ -183,6 +200,23 @@ fn freed_files_raise_no_alarm() {
         assert_no_alarm(&disk);
         disk = disk.crash(disk.operations(), Crash::Keep);
     }
+}
+
+#[test]
+fn files_freed_between_needed_ones_raise_no_alarm() {
+    let disk = SimDisk::default();
+    let store = open(&disk);
+    let [idle, busy] = [GROUP, GroupId(2)].map(|id| store.member_group(id).unwrap());
+    append(&store, &idle, 2);
+    for _ in 0..3 {
+        append(&store, &busy, 25);
+        let last = busy.last().unwrap();
+        busy.save(last.index, b"state");
+        busy.purge(last);
+    }
+    store.shutdown();
+    assert!(store.journal_stats().files < 12);
+    assert_no_alarm(&disk);
 }
 
 #[test]

@@ -147,15 +147,10 @@ impl Files {
 
     /// Frees files that no group needs. A few are kept for reuse, the rest are removed.
     pub(super) fn release(&mut self, released: &HashMap<GroupId, LogIndex>, heads: &Heads) -> io::Result<()> {
-        for id in self.free(released) {
-            if heads.are_in(id) {
-                continue;
-            }
-            if self.newest.record().id == id {
-                // After a start it may go before another is in use.
-                let others = self.full.keys().copied().filter(|other| *other != id);
-                self.newest.name(others.max().unwrap_or(0), 0)?;
-            }
+        let mut free = self.free(released);
+        free.retain(|id| !heads.are_in(*id));
+        self.unlist(&free)?;
+        for id in free {
             let contents = self.full.remove(&id).unwrap_or_default();
             let path = self.path(id);
             let usable = (contents.sealed || self.vault.is_none()) && !contents.doubtful;
@@ -168,6 +163,33 @@ impl Files {
             }
         }
         Ok(())
+    }
+
+    /// Takes the `free` files out of `NEWEST` before they go, so that no start misses them.
+    fn unlist(&mut self, free: &[u64]) -> io::Result<()> {
+        let record = self.newest.record();
+        if free.is_empty() || record.id == 0 {
+            return Ok(());
+        }
+        let is_listed = free
+            .iter()
+            .any(|id| *id == record.id || record.needed.contains(id));
+        let needed: Vec<u64> = self
+            .full
+            .keys()
+            .copied()
+            .filter(|id| !free.contains(id))
+            .collect();
+        // After a start the named file may go before another is in use.
+        let (id, bytes) = if free.contains(&record.id) {
+            (needed.last().copied().unwrap_or(0), 0)
+        } else {
+            (record.id, record.bytes)
+        };
+        // Also for files that are not listed: a killed process may not have synced the copy that says so. They go even if
+        // this fails, since a full disk may have no space for a first `NEWEST`.
+        let written = self.newest.name(id, bytes, needed);
+        if is_listed { written } else { Ok(()) }
     }
 
     /// Removes files that are kept for reuse, to free their space.
@@ -231,13 +253,15 @@ impl Files {
         }
     }
 
-    /// Creates file `id`, whose first frame is `first_lsn` and follows frame `follows`. Uses the prepared file, or a
-    /// reused one. After an error a partial file may exist: [`CreateError`] says whether to try again.
+    /// Creates file `id`, whose first frame is `first_lsn` and follows frame `follows`, in place of the file `current`.
+    /// Uses the prepared file, or a reused one. After an error a partial file may exist: [`CreateError`] says whether to
+    /// try again.
     pub(super) fn create(
         &mut self,
         id: u64,
         first_lsn: u64,
         follows: u64,
+        current: Option<u64>,
         has_members: bool,
     ) -> Result<Created, CreateError> {
         self.settle()?;
@@ -270,7 +294,8 @@ impl Files {
             }
         }
         ready.file.sync_data().map_err(CreateError::Sync)?;
-        let named = ready.file.len().and_then(|len| self.newest.name(id, len));
+        let needed = self.full.keys().copied().chain(current).collect();
+        let named = ready.file.len().and_then(|len| self.newest.name(id, len, needed));
         if let Err(error) = named {
             self.next = Some(ready);
             return Err(CreateError::Write(error));

@@ -230,7 +230,7 @@ impl Journal {
         let held = reserve::Reserve::new(Arc::clone(&disk), dir.join(RESERVE), settings.reserve_bytes);
         let room = room::Room::new(Arc::clone(&disk), dir.clone());
         let witness = witness::Witness::new(Arc::clone(&disk), std::mem::take(&mut start.witness));
-        let mut files = Files::new(disk, vault, &dir, SPARES_MAX, start.newest);
+        let mut files = Files::new(disk, vault, &dir, SPARES_MAX, std::mem::take(&mut start.newest));
         for (id, contents) in std::mem::take(&mut start.files) {
             files.add_full(id, contents);
         }

@@ -1,11 +1,12 @@
 //! The file `NEWEST` names the journal file in use. Without it a loss of that file would go unnoticed, since no later file
-//! follows it. It also lists replicas that may have forgotten their promises, until each of them has noticed.
+//! follows it. It lists the earlier files that are still needed, since a lost one looks like one that was freed. It also marks
+//! replicas that may have forgotten their promises, until each of them has noticed.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::codec::unknown_format;
+use crate::codec::{In, Out, unknown_format};
 use crate::disk::{Disk, DiskFile, ZEROS, read_file};
 
 const NAME: &str = "NEWEST";
@@ -17,9 +18,11 @@ const SECOND_AT: usize = 4096;
 const FILE_BYTES: u64 = 2 * SECOND_AT as u64;
 /// Bytes that the checksum covers.
 const CHECKED: usize = 40;
+/// Most needed files that a copy lists, so that it fits its page.
+const NEEDED_MAX: usize = 500;
 
 /// Content of a copy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Record {
     /// Counts the writes; the copy with the higher one counts.
     pub(super) count: u64,
@@ -29,6 +32,8 @@ pub(crate) struct Record {
     pub(super) bytes: u64,
     /// Last frame that may be lost. Replicas without a later head do not know what they promised.
     pub(crate) lost: u64,
+    /// Journal files that must exist. The list may be incomplete; earlier versions wrote none.
+    pub(super) needed: Vec<u64>,
 }
 
 impl Record {
@@ -37,14 +42,23 @@ impl Record {
         for field in [self.count, self.id, self.bytes, self.lost] {
             out.extend_from_slice(&field.to_le_bytes());
         }
+        let mut list = Out::default();
+        list.len(self.needed.len().min(NEEDED_MAX));
+        for id in self.needed.iter().take(NEEDED_MAX) {
+            list.u64(*id);
+        }
+        let crc = list_checksum(&out, &list.0);
+        list.u32(crc);
         out.extend_from_slice(&crc32fast::hash(&out).to_le_bytes());
+        out.extend_from_slice(&list.0);
         out
     }
 
     fn decode(copy: &[u8]) -> Option<Self> {
-        let (checked, crc) = copy.split_at_checked(CHECKED)?;
+        let (checked, rest) = copy.split_at_checked(CHECKED)?;
         let number = |at: usize| checked[at..at + 8].try_into().ok().map(u64::from_le_bytes);
-        let crc = u32::from_le_bytes(*crc.first_chunk()?);
+        let mut rest = In(rest);
+        let crc = rest.u32()?;
         if !checked.starts_with(&MAGIC) || crc32fast::hash(checked) != crc {
             return None;
         }
@@ -53,12 +67,31 @@ impl Record {
             id: number(16)?,
             bytes: number(24)?,
             lost: number(32)?,
+            needed: decode_needed(checked, rest.0).unwrap_or_default(),
         })
     }
 }
 
+/// Checksum of a list of needed files. It covers the `checked` fields too, so that a torn write cannot pair them with the
+/// list of another write.
+fn list_checksum(checked: &[u8], list: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(checked);
+    hasher.update(list);
+    hasher.finalize()
+}
+
+/// The list at the start of `bytes`, if it belongs to the `checked` fields.
+fn decode_needed(checked: &[u8], bytes: &[u8]) -> Option<Vec<u64>> {
+    let mut fields = In(bytes);
+    let count = fields.count().filter(|count| *count <= NEEDED_MAX)?;
+    let needed = (0..count).map(|_| fields.u64()).collect::<Option<Vec<u64>>>()?;
+    let list = bytes.get(..bytes.len() - fields.0.len())?;
+    (fields.u32()? == list_checksum(checked, list)).then_some(needed)
+}
+
 /// Content of the file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Found {
     /// The newer copy that verifies.
     pub(super) record: Record,
@@ -83,7 +116,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Found> {
     let found = copies.map(Record::decode);
     let newer = found.iter().flatten().max_by_key(|record| record.count);
     Ok(Found {
-        record: newer.copied().unwrap_or_default(),
+        record: newer.cloned().unwrap_or_default(),
         is_whole: found.iter().all(Option::is_some),
     })
 }
@@ -119,14 +152,15 @@ impl Newest {
         &self.record
     }
 
-    /// Names file `id`, which has `bytes`, and syncs that.
+    /// Names file `id`, which has `bytes`, lists the `needed` files, and syncs that.
     ///
     /// # Errors
     /// As the disk says. The file then names the one before, and this can be repeated.
-    pub(super) fn name(&mut self, id: u64, bytes: u64) -> io::Result<()> {
+    pub(super) fn name(&mut self, id: u64, bytes: u64, needed: Vec<u64>) -> io::Result<()> {
         self.write(Record {
             id,
             bytes,
+            needed,
             ..self.record
         })
     }
@@ -171,7 +205,7 @@ mod tests {
         disk.create_dir_all(Path::new("/j")).unwrap();
         disk.sync_dir(Path::new("/")).unwrap();
         let mut newest = Newest::new(Arc::new(disk.clone()), Path::new("/j"), Record::default());
-        ids.for_each(|id| newest.name(id, 100 * id).unwrap());
+        ids.for_each(|id| newest.name(id, 100 * id, (0..10 * id).collect()).unwrap());
         disk
     }
 
@@ -185,6 +219,12 @@ mod tests {
     }
 
     #[test]
+    fn a_long_list_of_needed_files_is_cut() {
+        let Found { record, is_whole } = read(&written(59..=60), Path::new("/j")).unwrap();
+        assert_eq!((record.id, record.needed.len(), is_whole), (60, NEEDED_MAX, true));
+    }
+
+    #[test]
     fn an_interrupted_write_leaves_the_one_before() {
         let before = written(3..=6).operations();
         let disk = written(3..=7);
@@ -193,6 +233,8 @@ mod tests {
                 let after = disk.crash(cut, Crash::Seed(seed));
                 let record = read(&after, Path::new("/j")).unwrap().record;
                 assert!([6, 7].contains(&record.id), "{record:?}");
+                let is_own = record.needed.iter().copied().eq(0..10 * record.id);
+                assert!(is_own || record.needed.is_empty(), "{record:?}");
                 assert!(cut < disk.operations() || record.id == 7, "{record:?}");
             }
         }

@@ -103,7 +103,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
             files: Vec::new(),
             released: HashMap::new(),
             heads: HashMap::new(),
-            newest: newest.record,
+            newest: newest.record.clone(),
             witness: root.join(witness::NAME),
         },
         named: newest,
@@ -133,7 +133,9 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     }
     recovered.note_damage(std::mem::take(&mut scan.notes), synced, &mut contents);
     let claim = witness::read(disk.as_ref(), &recovered.start.witness)?;
-    recovered.note_losses(found.last().map_or(0, |f| f.file), &scan, claim);
+    // Blank files are removed before the journal starts.
+    contents.retain(|id, _| !recovered.unused.contains(id));
+    recovered.note_losses(found.last().map_or(0, |f| f.file), &ids, &scan, claim);
     let heads = found.iter().filter(|item| item.frame.kind == Kind::Head);
     recovered.heads = heads
         .map(|item| (item.frame.group, kept(&item.frame, item.file, Bytes::new())))
@@ -148,7 +150,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
 
 /// Describes the loss of the journal file that was in use last, if it is missing or shorter than it was. `last_file` is the
 /// last with entries, and `sizes` has all that can be read.
-fn lost_newest(newest: newest::Found, last_file: u64, sizes: &HashMap<u64, u64>) -> Option<String> {
+fn lost_newest(newest: &newest::Found, last_file: u64, sizes: &HashMap<u64, u64>) -> Option<String> {
     let Record { id, bytes, .. } = newest.record;
     // Entries in a later file come from an earlier version, which frees files without telling.
     if id == 0 || id < last_file || !newest.is_whole {
@@ -163,6 +165,18 @@ fn lost_newest(newest: newest::Found, last_file: u64, sizes: &HashMap<u64, u64>)
     Some(format!(
         "journal {name}: the newest file {loss}; the last entries may be missing"
     ))
+}
+
+/// Describes the loss of each needed file that is not among `ids`. `last_file` is the last with entries.
+fn lost_needed(newest: &newest::Found, last_file: u64, ids: &[u64]) -> Vec<String> {
+    // The list may be outdated, for the reasons for which the name may be.
+    if newest.record.id < last_file || !newest.is_whole {
+        return Vec::new();
+    }
+    let lost = newest.record.needed.iter().filter(|id| !ids.contains(id));
+    lost.map(|id| files::name(*id))
+        .map(|name| format!("journal {name}: the file is lost, and its entries were still needed"))
+        .collect()
 }
 
 /// Describes the loss of a journal whose last frame is `end`, if the witness has seen a later one.
@@ -234,16 +248,20 @@ impl Recovered {
     }
 
     /// Reports losses that the remaining files do not show, and determines the next content of `NEWEST`. `last_file` is the
-    /// last with entries.
-    fn note_losses(&mut self, last_file: u64, scan: &Scan<'_>, claim: Claim) {
+    /// last of the files `ids` with entries.
+    fn note_losses(&mut self, last_file: u64, ids: &[u64], scan: &Scan<'_>, claim: Claim) {
         let end = self.start.last_lsn.max(scan.follows);
-        let loss = lost_newest(self.named, last_file, &scan.sizes);
+        let loss = lost_newest(&self.named, last_file, &scan.sizes);
         let loss = loss.or_else(|| lost_end(&self.named, claim, end));
-        if let Some(text) = loss.filter(|_| !seeded::has("newest-forgotten")) {
+        let loss = loss.filter(|_| !seeded::has("newest-forgotten"));
+        for text in loss.into_iter().chain(lost_needed(&self.named, last_file, ids)) {
             (self.lossy, self.has_gap) = (true, true);
             self.damage.push(text);
         }
         let newest = &mut self.start.newest;
+        newest
+            .needed
+            .retain(|id| ids.contains(id) && !self.unused.contains(id));
         // The next write must void the claim, also after `NEWEST` was lost or put back.
         newest.count = newest.count.max(claim.count);
         if self.has_gap {
@@ -255,22 +273,22 @@ impl Recovered {
     }
 
     fn name_newest(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
-        let wanted = self.start.newest;
+        let wanted = self.start.newest.clone();
         // A store without entries gets the file with the first.
         let is_written = wanted == Record::default() || self.named.is_whole && wanted == self.named.record;
         if is_written {
             return Ok(());
         }
-        let mut newest = Newest::new(Arc::clone(disk), dir, wanted);
+        let mut newest = Newest::new(Arc::clone(disk), dir, wanted.clone());
         // Twice, since one copy may be damaged.
         for _ in 0..2 {
-            match newest.write(wanted) {
+            match newest.write(wanted.clone()) {
                 // The next journal file repeats it.
                 Err(error) if is_full(&error) => break,
                 written => written?,
             }
         }
-        self.start.newest = *newest.record();
+        self.start.newest.clone_from(newest.record());
         Ok(())
     }
 

@@ -168,9 +168,8 @@ impl Writer {
 
     fn release_files(&mut self) {
         self.carry_heads();
-        self.heads.lets_go = false;
-        // If this fails, the next release repeats it.
-        let _left = self.files.release(&self.released, &self.heads);
+        // If this fails, the next piece of work repeats it.
+        self.heads.lets_go = self.files.release(&self.released, &self.heads).is_err();
         self.ask_pinning();
     }
 

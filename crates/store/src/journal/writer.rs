@@ -410,8 +410,9 @@ impl Writer {
         // If this fails, the next release repeats it.
         let _left = self.files.release(&self.released, &self.heads);
         let has_members = self.needs_mark || !self.heads.is_empty();
+        let current = self.current.as_ref().map(|current| current.id);
         let files = &mut self.files;
-        let created = files.create(self.next_file, self.next_lsn, self.last_lsn, has_members)?;
+        let created = files.create(self.next_file, self.next_lsn, self.last_lsn, current, has_members)?;
         let reserved = created.file.len().map_err(CreateError::Write)?;
         let old = self.current.replace(Current {
             id: self.next_file,

@@ -134,8 +134,12 @@ fn a_replica_with_an_old_journal_is_copied_anew() -> Outcome {
         std::fs::rename(&backup, &journal)?;
         servers[old].restart().await?;
         says(&servers[old], "put back to an earlier state").await?;
-        says(&servers[old], "is whole again, and may vote").await?;
-        has(&servers[old], 120).await
+        let server = &servers[old];
+        eventually("a healthy server", SOON, || async {
+            Ok(server.page("/healthz").await?.contains(r#""ok""#).then_some(()))
+        })
+        .await?;
+        has(server, 120).await
     })
 }
 

@@ -40,7 +40,7 @@ type Member<'a> = (Option<PathBuf>, &'a str, &'a str);
 
 /// Starts the servers of several clusters: those of one cluster have routes, and all know the first cluster. `more` stands in the
 /// configuration of each, and `of_gateway` in its `gateway` block.
-async fn clusters(members: &[Member<'_>], more: &str, of_gateway: &str) -> Outcome<Vec<Server>> {
+pub(super) async fn clusters(members: &[Member<'_>], more: &str, of_gateway: &str) -> Outcome<Vec<Server>> {
     let ports = free_ports(2 * members.len())?;
     let (routes, gateways) = ports.split_at(members.len());
     let (_, _, first) = members[0];

@@ -2,6 +2,7 @@
 //! other, as far as accounts, permissions and JetStream's domains let them.
 
 mod gateways;
+mod gateways_streams;
 mod leafnodes_migrate;
 mod leafnodes_websocket;
 

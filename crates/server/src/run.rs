@@ -240,10 +240,10 @@ async fn serve(
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
     server.ready.store(true, Ordering::Release);
     ocsp::staple::watch(&server, watches);
-    // Routes announce the port for leaf nodes, so that is bound first.
+    // Routes announce the ports for leaf nodes and gateways, so those are bound first.
     leaf::start(&server)?;
-    route::start(&server)?;
     gateway::start(&server)?;
+    route::start(&server)?;
     operator::fetch_system(&server);
     let clients = listen::accept(Arc::clone(&server), listener);
     let websockets = websocket::accept(Arc::clone(&server), websockets);

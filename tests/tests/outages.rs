@@ -466,3 +466,16 @@ fn no_stream_is_placed_on_a_server_in_lame_duck_mode() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn an_unknown_stream_has_an_empty_list_of_consumers() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(2).await?;
+        let client = servers[0].client().await?;
+        let list = ask_until(&client, "CONSUMER.LIST.S", &Value::Null, is_done).await?;
+        assert_eq!((&list["consumers"], &list["limit"]), (&json!([]), &json!(256)));
+        let is_unknown = |names: &Value| names["error"]["err_code"] == 10059;
+        ask_until(&client, "CONSUMER.NAMES.S", &Value::Null, is_unknown).await?;
+        Ok(())
+    })
+}

@@ -17,7 +17,7 @@ use crate::jetstream::stream_task::{ServedBy, StreamTask};
 /// Names per page.
 const NAMES_MAX: u64 = 1024;
 /// Consumers per page.
-const CONSUMERS_MAX: u64 = 256;
+pub(super) const CONSUMERS_MAX: u64 = 256;
 /// Length of generated names.
 const NAME_CHARS: usize = 8;
 

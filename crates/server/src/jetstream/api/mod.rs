@@ -263,7 +263,13 @@ impl ApiTask {
     }
 
     fn refuse_without_stream(&mut self, request: &Request, call: &ApiCall<'_>) {
-        if let Some(error) = no_stream::answer(request, call, self.account.strict()) {
+        let Some(error) = no_stream::answer(request, call, self.account.strict()) else {
+            return;
+        };
+        let is_list = matches!(call, ApiCall::ConsumerList { .. });
+        if is_list && error == errors::STREAM_NOT_FOUND && self.account.jetstream.is_clustered() {
+            self.answer(request, &no_stream::empty_consumer_list(call.response()));
+        } else {
             self.refuse(request, call.response(), &error);
         }
     }

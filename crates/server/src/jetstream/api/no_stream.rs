@@ -1,6 +1,7 @@
 //! Answers requests about missing streams. Like nats-server it first reports errors of the request itself.
 
 use natterjack_jsapi::request::{ConsumerList, MsgDelete, Pause, StreamInfoRequest};
+use natterjack_jsapi::response::{self, Page};
 use natterjack_jsapi::{ApiCall, ApiError, errors, json};
 
 use super::calls::{StreamCall, stream_of};
@@ -34,4 +35,16 @@ pub(super) fn answer(request: &Request, call: &ApiCall<'_>, strict: bool) -> Opt
         _ => Ok(()),
     };
     Some(checked.err().unwrap_or(errors::STREAM_NOT_FOUND))
+}
+
+/// Answer to CONSUMER.LIST in a cluster, where nats-server reports no missing stream.
+pub(super) fn empty_consumer_list(kind: &str) -> Vec<u8> {
+    let at = Page {
+        total: 0,
+        offset: 0,
+        limit: consumer::CONSUMERS_MAX,
+    };
+    let mut out = Vec::new();
+    response::gathered(&mut out, kind, &at, "consumers", &[], &[]);
+    out
 }

@@ -515,3 +515,27 @@ fn pulls_and_direct_gets_without_a_target_have_no_responders() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn an_unknown_consumer_has_no_responders_while_a_follower_serves_another() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let client = servers[0].client().await?;
+        let made = stream(&servers[0], RetentionPolicy::Limits).await?;
+        made.create_consumer(durable("c")).await?;
+        let [follower, _] = followers(&client).await?;
+        hand_over(&client, "c", &follower).await?;
+        for server in &servers {
+            let client = server.client().await?;
+            eventually("no responders", LIMIT, || async {
+                let answer = client
+                    .request("$JS.API.CONSUMER.MSG.NEXT.S.none", "".into())
+                    .await;
+                let refusal = answer.err().map(|error| error.kind());
+                Ok((refusal == Some(async_nats::RequestErrorKind::NoResponders)).then_some(()))
+            })
+            .await?;
+        }
+        Ok(())
+    })
+}

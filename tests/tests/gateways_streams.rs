@@ -2,12 +2,36 @@
 
 use std::time::Duration;
 
-use natterjack_tests::{Outcome, eventually, run_within};
+use async_nats::{Client, RequestErrorKind};
+use natterjack_tests::{Outcome, api, eventually, run_within, within};
+use serde_json::{Value, json};
 
+use super::client;
 use super::gateways::clusters;
 
 const LIMIT: Duration = Duration::from_secs(180);
 const SOON: Duration = Duration::from_secs(60);
+const ANSWER: Duration = Duration::from_secs(5);
+const JETSTREAM: &str = "jetstream { store_dir: store }, system_account: SYS, accounts { \
+     A { jetstream: enabled, users: [{user: a, password: a}] }, SYS { users: [{user: s, password: s}] } }";
+
+/// The answer to a request, or null if none comes.
+async fn ask(client: &Client, call: &str, body: &Value) -> Value {
+    let body = body.to_string();
+    within(call, ANSWER, api(client, call, &body))
+        .await
+        .unwrap_or_default()
+}
+
+/// Repeats a request about a stream until its answer names a leader in `cluster`.
+async fn ask_until_in(client: &Client, call: &str, body: &Value, cluster: &str) -> Outcome {
+    eventually(call, SOON, || async {
+        let info = ask(client, call, body).await;
+        let is_there = info["cluster"]["name"] == cluster && info["cluster"]["leader"].is_string();
+        Ok(is_there.then_some(()))
+    })
+    .await
+}
 
 #[test]
 fn the_gateway_port_is_bound_before_a_route_announces_it() -> Outcome {
@@ -21,6 +45,29 @@ fn the_gateway_port_is_bound_before_a_route_announces_it() -> Outcome {
         })
         .await?;
         assert!(gateways < routes);
+        Ok(())
+    })
+}
+
+#[test]
+fn pulls_and_direct_gets_without_a_target_have_no_responders_across_gateways() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = clusters(&[(None, "a1", "A"), (None, "b1", "B")], JETSTREAM, "").await?;
+        let near = client(&servers[0], "a").await?;
+        let config = json!({"name": "S", "placement": {"cluster": "B"}});
+        ask_until_in(&near, "STREAM.CREATE.S", &config, "B").await?;
+        for call in [
+            "CONSUMER.MSG.NEXT.S.none",
+            "CONSUMER.MSG.NEXT.NONE.c",
+            "DIRECT.GET.NONE",
+        ] {
+            eventually(call, SOON, || async {
+                let answer = near.request(format!("$JS.API.{call}"), "".into()).await;
+                let refusal = answer.err().map(|error| error.kind());
+                Ok((refusal == Some(RequestErrorKind::NoResponders)).then_some(()))
+            })
+            .await?;
+        }
         Ok(())
     })
 }

@@ -15,7 +15,7 @@ use super::traced;
 use crate::account::Account;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
-use crate::router::sub::{Service, Sub};
+use crate::router::sub::{Service, Sub, SubRef, Target};
 
 /// Queue group of direct gets.
 const DIRECT_QUEUE: &[u8] = b"_sys_";
@@ -66,16 +66,29 @@ struct ForConsumer {
     item: fn(BufferedMessage) -> Item,
 }
 
+/// Whether the stream's leader has to refuse `pull`, whose consumer it does not know. The client's server sends no 503
+/// itself if it sees another server's interest in all consumers of the stream.
+fn needs_refusal(pull: &Routed<'_>, lane: &mut Lane) -> bool {
+    let found = lane.matches(pull.subject);
+    // A cluster of nats-server may have a stream of the same name, and announces each consumer by its own subject.
+    if found.plain.iter().any(|sub| *sub.0.subject == *pull.subject) {
+        return false;
+    }
+    let is_follower =
+        |sub: &SubRef| matches!(sub.0.target, Target::Route(_)) && sub.0.subject.ends_with(b".*");
+    pull.is_from_peer() || (!pull.is_from_server() && found.plain.iter().any(is_follower))
+}
+
 impl Service for ForConsumer {
     fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
         let name = natterjack_subject::tokens(message.subject).nth(self.token);
         let consumers = self.stream.consumers.read();
         let found = name.and_then(|n| consumers.get(n).copied());
         drop(consumers);
-        // The client's server saw interest in all consumers of the stream, and so sent no 503 itself.
         if found.is_none()
-            && message.is_from_route()
+            && self.stream.serves()
             && message.subject.starts_with(API_PREFIX.as_bytes())
+            && needs_refusal(message, lane)
             && let (Some(reply), Some(name)) = (message.reply, name)
         {
             let (reply, name) = (reply.to_vec(), String::from_utf8_lossy(name).into_owned());

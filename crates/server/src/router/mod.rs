@@ -296,7 +296,7 @@ impl Lane {
             {
                 let peer = || Peer::Gateway(Arc::clone(&remote.gateway));
                 encoded.pass_on(&remote.gateway.conn, peer, sub.queue.as_deref());
-                true
+                !self.is_ignored_by_api(sub, to)
             }
             Target::Route(_) | Target::Leaf(_) | Target::Gateway(_) => false,
             Target::Across(across) => self.hand_across(sub, across, message, to, encoded),

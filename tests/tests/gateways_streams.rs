@@ -71,3 +71,28 @@ fn pulls_and_direct_gets_without_a_target_have_no_responders_across_gateways() -
         Ok(())
     })
 }
+
+#[test]
+fn streams_go_to_another_cluster_when_theirs_has_too_few_servers() -> Outcome {
+    run_within(LIMIT, async {
+        let members = [(None, "a1", "A"), (None, "b1", "B"), (None, "b2", "B")];
+        let servers = clusters(&members, JETSTREAM, "").await?;
+        let (near, system) = (client(&servers[0], "a").await?, client(&servers[0], "s").await?);
+        ask_until_in(&near, "STREAM.CREATE.S", &json!({"name": "S"}), "A").await?;
+        let two = json!({"name": "T", "num_replicas": 2});
+        ask_until_in(&near, "STREAM.CREATE.T", &two, "B").await?;
+        let named = json!({"name": "U", "num_replicas": 2, "placement": {"cluster": "A"}});
+        eventually("a refusal", SOON, || async {
+            let answer = ask(&near, "STREAM.CREATE.U", &named).await;
+            Ok((answer["error"]["err_code"] == 10005).then_some(()))
+        })
+        .await?;
+        let (off, none) = (json!({"server": "a1"}), json!({}));
+        eventually("the move", SOON, || async {
+            let _asked_again = ask(&system, "ACCOUNT.STREAM.MOVE.A.S", &off).await;
+            let info = ask(&near, "STREAM.INFO.S", &none).await;
+            Ok((info["cluster"]["name"] == "B").then_some(()))
+        })
+        .await
+    })
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use async_nats::Client;
 use futures_util::StreamExt as _;
 use natterjack_tests::patient::{self, fill};
-use natterjack_tests::{Outcome, Server, api, cluster, eventually, run_within, within};
+use natterjack_tests::{Outcome, Server, api, cluster, eventually, newcomer, run_within, within};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -476,6 +476,34 @@ fn an_unknown_stream_has_an_empty_list_of_consumers() -> Outcome {
         assert_eq!((&list["consumers"], &list["limit"]), (&json!([]), &json!(256)));
         let is_unknown = |names: &Value| names["error"]["err_code"] == 10059;
         ask_until(&client, "CONSUMER.NAMES.S", &Value::Null, is_unknown).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_move_follows_its_tags_and_a_dropped_placement_moves_nothing() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(2).await?;
+        stream(&servers[0], 1).await?;
+        let _third = newcomer(&servers, 3, &format!("{ACCOUNTS}\nserver_tags: [new]")).await?;
+        let (system, client) = (operator(&servers[0]).await?, servers[0].client().await?);
+        let tags = json!({"tags": ["new"]});
+        eventually("the move", SOON, || async {
+            // Refused until n3 is a member, and again once the stream is placed there.
+            let _asked_again = ask(&system, "ACCOUNT.STREAM.MOVE.A.S", &tags).await;
+            let info = ask(&client, "STREAM.INFO.S", &Value::Null).await;
+            Ok(info.ok().filter(|info| names(info) == ["n3"]))
+        })
+        .await?;
+        let placed = json!({"name": "S", "placement": tags});
+        ask_until(&client, "STREAM.UPDATE.S", &placed, is_done).await?;
+        // A move could not change the number of replicas too.
+        let scaled = json!({"name": "S", "num_replicas": 2});
+        ask_until(&client, "STREAM.UPDATE.S", &scaled, is_done).await?;
+        let info = info_until(&client, |info| names(info).len() == 2).await?;
+        assert!(names(&info).contains(&"n3"), "{info}");
+        let by_id = json!({"peer_id": info["cluster"]["replicas"][0]["peer"]});
+        ask_until(&system, "SERVER.EVACUATE", &by_id, is_done).await?;
         Ok(())
     })
 }

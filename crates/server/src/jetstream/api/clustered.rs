@@ -18,6 +18,7 @@ use natterjack_jsapi::{ApiCall, ApiError, errors};
 use natterjack_subject::collides;
 use tokio::time::timeout;
 
+use super::groups::is_move;
 use super::list::{STREAMS_MAX, page};
 use super::{ApiTask, Request, audit, encode_error};
 use crate::clock;
@@ -283,16 +284,15 @@ impl ApiTask {
         let assigned = self.stream_of_list(&later.group, name)?;
         // First, since a refused update must leave the stream on its servers.
         later.group.check_with_leader(&assigned, &config).await?;
-        if config.placement == assigned.config.placement {
+        let is_moved = is_move(&assigned, &config);
+        if !is_moved {
             later.group.check_growth(&assigned, &config).await?;
         }
         // A stream may have too few replicas after servers were removed without a replacement.
         let is_short = usize::try_from(config.num_replicas).is_ok_and(|all| all > assigned.members.len());
-        if is_short
-            || config.num_replicas != assigned.config.num_replicas
-            || config.placement != assigned.config.placement
-        {
-            later.group.move_stream(&assigned, &config).await?;
+        if is_short || config.num_replicas != assigned.config.num_replicas || is_moved {
+            let cluster = later.request.cluster.as_deref();
+            later.group.move_stream(&assigned, &config, cluster).await?;
         }
         let entry = Entry::Configure {
             group: assigned.group,

@@ -201,14 +201,20 @@ fn rest(assigned: &Assigned, gone: u64) -> Vec<u64> {
     members.filter(|id| *id != gone).collect()
 }
 
+/// Whether the update to `config` moves a stream. One that only drops its placement stays where it is.
+pub(super) fn is_move(assigned: &Assigned, config: &StreamConfig) -> bool {
+    config.placement.is_some() && config.placement != assigned.config.placement
+}
+
 impl MetaGroup {
-    /// Moves a stream to other servers if its new configuration asks for that.
+    /// Moves a stream to other servers if its new configuration asks for that; `cluster` is that of the requester.
     pub(super) async fn move_stream(
         &self,
         assigned: &Assigned,
         config: &StreamConfig,
+        cluster: Option<&str>,
     ) -> Result<(), ApiError> {
-        let is_moved = config.placement != assigned.config.placement;
+        let is_moved = is_move(assigned, config);
         if self.is_moving(assigned).await {
             return Err(if is_moved {
                 errors::STREAM_MOVE_IN_PROGRESS
@@ -219,14 +225,13 @@ impl MetaGroup {
         if is_moved && config.num_replicas != assigned.config.num_replicas {
             return Err(errors::STREAM_MOVE_AND_SCALE);
         }
-        let keep: Vec<u64> = if is_moved {
-            Vec::new()
+        let members = if is_moved {
+            self.choose_near(cluster, config).await?
         } else {
-            self.by_use(assigned)
+            let mut keep = self.by_use(assigned);
+            keep.truncate(usize::try_from(config.num_replicas).unwrap_or(1));
+            self.choose(config, &keep, &[]).await?
         };
-        let copies = usize::try_from(config.num_replicas).unwrap_or(1);
-        let keep = &keep[..copies.min(keep.len())];
-        let members = self.choose(config, keep, &[]).await?;
         self.place_on(assigned, &members).await
     }
 
@@ -266,7 +271,8 @@ impl MetaGroup {
         self.place_on(assigned, &members).await
     }
 
-    /// Replaces the server that `wanted` names in a stream of an account. Returns the info from the stream's leader.
+    /// Replaces the server that `wanted` names, or else the first one, in a stream of an account. Without a replacement in its
+    /// cluster the whole stream goes to another one. Returns the info from the stream's leader.
     ///
     /// # Errors
     /// Reason why the server stays, in nats-server's words.
@@ -277,12 +283,28 @@ impl MetaGroup {
         wanted: &Move,
     ) -> Result<String, ApiError> {
         let assigned = self.stream_to_move(account, name)?;
-        let server = self.server(&wanted.server);
+        let server = if wanted.server.is_empty() {
+            assigned.members.first().copied()
+        } else {
+            self.server(&wanted.server)
+        };
         let server = server.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)?;
         if !assigned.members.contains(&server) {
             return Err(errors::CLUSTER_PEER_NOT_MEMBER);
         }
-        self.replace_server(&assigned, server).await?;
+        // The tags count for this move only.
+        let mut config = assigned.config.clone();
+        let placement = config.placement.get_or_insert_default();
+        placement.tags.extend_from_slice(&wanted.tags);
+        let members = match self.choose(&config, &rest(&assigned, server), &[server]).await {
+            Ok(members) => members,
+            Err(error) => {
+                let peer = self.peers.all().into_iter().find(|peer| peer.id == server);
+                let cluster = peer.map_or_else(|| self.cluster(), |peer| peer.cluster);
+                self.choose_outside(&cluster, &config).await.ok_or(error)?
+            }
+        };
+        self.place_on(&assigned, &members).await?;
         self.info_after(assigned.group, Changed::Updated).await
     }
 

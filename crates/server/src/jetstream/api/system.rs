@@ -204,7 +204,10 @@ impl ApiTask {
             "SERVER.EVACUATE" => {
                 let wanted = asked.read::<Peer>("JSApiMetaServerEvacuateRequest");
                 let done = match wanted {
-                    Ok(wanted) => match group.server(&wanted.peer) {
+                    Ok(wanted) => match group
+                        .server(&wanted.peer_id)
+                        .or_else(|| group.server(&wanted.peer))
+                    {
                         Some(server) => group.evacuate(server).await,
                         None => Err(errors::CLUSTER_SERVER_NOT_MEMBER),
                     },

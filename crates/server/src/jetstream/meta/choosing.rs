@@ -1,6 +1,6 @@
 //! Chooses servers for streams, by this server's knowledge of the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -27,8 +27,8 @@ impl MetaGroup {
         }
     }
 
-    /// Servers for a new stream of this configuration: in `cluster`, that of the requester, unless the configuration names
-    /// another.
+    /// New servers for a stream of this configuration: in the cluster that it names, else in `cluster`, that of the requester,
+    /// or in any other one if that has too few.
     ///
     /// # Errors
     /// As [`Self::choose`].
@@ -40,7 +40,28 @@ impl MetaGroup {
         let has_servers = |cluster: &&str| self.peers.all().iter().any(|peer| peer.cluster == *cluster);
         let own = self.cluster();
         let cluster = cluster.filter(has_servers).unwrap_or(&own);
-        self.choose_in(cluster, config, &[], &[]).await
+        match self.choose_in(cluster, config, &[], &[]).await {
+            Err(error) => self.choose_outside(cluster, config).await.ok_or(error),
+            chosen => chosen,
+        }
+    }
+
+    /// Servers in the first cluster but `cluster` that has enough suitable ones; none if the configuration names a cluster.
+    pub(crate) async fn choose_outside(&self, cluster: &str, config: &StreamConfig) -> Option<Vec<ServerId>> {
+        let placement = config.placement.as_ref();
+        if placement.is_some_and(|placement| !placement.cluster.is_empty()) {
+            return None;
+        }
+        let peers = self.peers.all().into_iter();
+        let mut others: BTreeSet<String> = peers.map(|peer| peer.cluster).collect();
+        // A server that was announced and never reached has no cluster.
+        others.retain(|other| !other.is_empty() && other != cluster);
+        for other in &others {
+            if let Ok(chosen) = self.choose_in(other, config, &[], &[]).await {
+                return Some(chosen);
+            }
+        }
+        None
     }
 
     /// Servers for a stream of this configuration, the one that is to lead first. Those in `keep` hold it already and stay;

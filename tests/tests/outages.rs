@@ -507,3 +507,21 @@ fn a_move_follows_its_tags_and_a_dropped_placement_moves_nothing() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn healthz_finds_a_consumer_on_every_replica() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(3).await?;
+        stream(&servers[0], 3).await?;
+        for server in &servers {
+            for (consumer, status) in [("c", "200"), ("none", "404")] {
+                let path = format!("/healthz?account=A&stream=S&consumer={consumer}");
+                eventually(&path, SOON, || async {
+                    Ok((server.page(&path).await?.split(' ').nth(1) == Some(status)).then_some(()))
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    })
+}

@@ -77,7 +77,23 @@ fn only_replicas(jetstream: &JetStream) -> Result<(), Ill> {
     ill(StatusCode::SERVICE_UNAVAILABLE, "STREAM", text)
 }
 
-fn look(server: &Server, query: &Query, is_probe: bool) -> Result<(), Ill> {
+/// Whether this server follows the stream in the query, and its replica has the consumer in the query.
+async fn replica_has_consumer(server: &Server, query: &Query) -> bool {
+    let followed = || {
+        let account = server.jetstream()?.account(query.text("account")?)?;
+        account
+            .stream(query.text("stream")?)
+            .filter(|stream| !stream.serves())
+    };
+    let (Some(name), Some(stream)) = (query.text("consumer"), followed()) else {
+        return false;
+    };
+    let seen = stream.seen_consumers().await;
+    seen.iter().any(|seen| seen.info.name == name)
+}
+
+/// Finds the first ill part; `has_consumer` says that the consumer in the query is known to be here.
+fn look(server: &Server, query: &Query, is_probe: bool, has_consumer: bool) -> Result<(), Ill> {
     let on = |name: &str| query.switch(name).unwrap_or(false);
     let (account, stream, consumer) = (
         query.text("account"),
@@ -138,7 +154,7 @@ fn look(server: &Server, query: &Query, is_probe: bool) -> Result<(), Ill> {
         let text = format!("JetStream stream {wanted:?} not found on account {name:?}");
         return ill(StatusCode::NOT_FOUND, "STREAM", text);
     };
-    match consumer {
+    match consumer.filter(|_| !has_consumer) {
         Some(c) if !stream.consumers.read().contains_key(c.as_bytes()) => ill(
             StatusCode::NOT_FOUND,
             "CONSUMER",
@@ -184,7 +200,17 @@ pub(super) fn check_query(query: &Query) -> Result<(), Refusal> {
 
 /// Health of the server: the status of the answer and its body. `is_probe`: whether Kubernetes asks.
 pub(crate) fn check(server: &Server, query: &Query, is_probe: bool) -> (StatusCode, Value) {
-    match look(server, query, is_probe) {
+    report(query, look(server, query, is_probe, false))
+}
+
+/// The same for a query that may name a consumer. A follower has to ask its stream's task about that.
+pub(crate) async fn check_named(server: &Server, query: &Query, is_probe: bool) -> (StatusCode, Value) {
+    let has_consumer = replica_has_consumer(server, query).await;
+    report(query, look(server, query, is_probe, has_consumer))
+}
+
+fn report(query: &Query, health: Result<(), Ill>) -> (StatusCode, Value) {
+    match health {
         Ok(()) => (StatusCode::OK, json!({"status": "ok"})),
         Err(ill) => {
             tracing::warn!("Healthcheck failed: {:?}", ill.text);

@@ -189,10 +189,13 @@ async fn answer(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
     let page = match path {
         "/" | "" => Ok(Page::Html(index::page(server.live.load().presentation.console))),
         "/jsz" => jsz::page(server, &query).await.map(Page::Json),
-        "/healthz" => healthz::check_query(&query).map(|()| {
-            let (status, body) = healthz::check(server, &query, is_probe(request));
-            Page::Compact(status, body)
-        }),
+        "/healthz" => match healthz::check_query(&query) {
+            Ok(()) => {
+                let (status, body) = healthz::check_named(server, &query, is_probe(request)).await;
+                Ok(Page::Compact(status, body))
+            }
+            Err(refusal) => Err(refusal),
+        },
         "/metrics" => metrics::page(server, &query).await.map(Page::Metrics),
         "/slowz" => slowz::page(server, &query).await.map(Page::Json),
         "/ipqueuesz" => queues::page(server, &query).map(Page::Json),

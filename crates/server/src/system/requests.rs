@@ -165,6 +165,17 @@ impl Service for SystemRequests {
     }
 }
 
+/// The answer to HEALTHZ, from the status and body of the page.
+fn health(status: u16, body: &Value) -> Value {
+    let mut data = json!({"status": body["status"], "status_code": status});
+    for name in ["error", "errors"] {
+        if let Some(error) = body.get(name) {
+            data[name] = error.clone();
+        }
+    }
+    data
+}
+
 /// Answers requests about the server; returns `false` for an unknown page.
 fn of_server(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
     let server = Arc::clone(&asker.lane.server);
@@ -175,15 +186,13 @@ fn of_server(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
         "JSZ" if jsz::is_for_leader(&server, &query).is_ok_and(|passes| passes) => {}
         "JSZ" => asker.later(async move |server| jsz::page(&server, &query).await),
         "SLOWZ" => asker.later(async move |server| slowz::page(&server, &query).await),
+        "HEALTHZ" if query.text("consumer").is_some() => asker.later(async move |server| {
+            let (status, body) = healthz::check_named(&server, &query, false).await;
+            Ok::<_, Refusal>(health(status.as_u16(), &body))
+        }),
         "HEALTHZ" => {
             let (status, body) = healthz::check(&server, &query, false);
-            let mut data = json!({"status": body["status"], "status_code": status.as_u16()});
-            for name in ["error", "errors"] {
-                if let Some(error) = body.get(name) {
-                    data[name] = error.clone();
-                }
-            }
-            asker.answer(Ok(data));
+            asker.answer(Ok(health(status.as_u16(), &body)));
         }
         "PROFILEZ" => asker.answer(Ok(
             json!({"profile": null, "error": "Profile name not specified"}),

@@ -525,3 +525,30 @@ fn healthz_finds_a_consumer_on_every_replica() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn the_meta_group_shows_its_queues_and_unsaved_changes() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = whole_cluster(2).await?;
+        stream(&servers[0], 2).await?;
+        for (path, account) in [("/raftz", "SYS"), ("/raftz?acc=A", "A")] {
+            eventually("all entries applied", SOON, || async {
+                let groups = page(&servers[0], path).await?;
+                let group = groups[account]
+                    .as_object()
+                    .and_then(|groups| groups.values().next());
+                Ok(group.filter(|group| group["ipq_apply_len"] == 0).map(|_| ()))
+            })
+            .await?;
+        }
+        // The new stream is an unsaved change, unless the list was saved since.
+        let snapshot = meta(&servers[0]).await?["snapshot"].clone();
+        let is_saved = snapshot["last_time"] != "0001-01-01T00:00:00Z";
+        assert_eq!(snapshot["last_duration"].is_u64(), is_saved, "{snapshot}");
+        assert!(
+            is_saved || snapshot["pending_size"].as_u64() > Some(0),
+            "{snapshot}"
+        );
+        Ok(())
+    })
+}

@@ -108,6 +108,12 @@ impl JsAccount {
         mailbox.map_or(0, |mailbox| mailbox.look(Requests::len))
     }
 
+    /// Number of info requests among them.
+    pub(crate) fn infos_waiting(&self) -> usize {
+        let mailbox = self.requests.get();
+        mailbox.map_or(0, |mailbox| mailbox.look(Requests::count_infos))
+    }
+
     /// Sends messages in the account.
     pub(super) fn wire(&self) -> Wire {
         Wire::new(&self.jetstream.host, &self.account)

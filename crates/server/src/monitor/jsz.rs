@@ -1,9 +1,9 @@
 //! `/jsz`: JetStream.
 
+use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::ApiStats;
 use natterjack_jsapi::cluster::InGroup;
 use natterjack_raft::member::server_key;
-use natterjack_store::LogIndex;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
@@ -151,6 +151,20 @@ pub(crate) async fn of_account(server: &Server, name: &str, query: &Query) -> Re
     }
 }
 
+/// Changes of the list of streams since it was saved, and the last save.
+fn snapshot(group: &MetaGroup) -> Value {
+    let saving = group.saving();
+    let mut snapshot = json!({
+        "pending_entries": saving.changes,
+        "pending_size": saving.bytes,
+        "last_time": saving.last.unwrap_or(GoTime::ZERO).to_string(),
+    });
+    if saving.last.is_some() {
+        snapshot["last_duration"] = u64::try_from(saving.took.as_nanos()).unwrap_or(u64::MAX).into();
+    }
+    snapshot
+}
+
 /// The meta group, in a cluster.
 pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
     let jetstream = server.jetstream()?;
@@ -179,8 +193,6 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
         .iter()
         .map(std::collections::BTreeSet::len)
         .max();
-    let index = |index: Option<LogIndex>| index.map_or(0, |index| index.0);
-    let entries = index(status.last).saturating_sub(index(status.purged));
     let rest = json!({
         "cluster_size": size, "quorum_needed": voters.unwrap_or(0) / 2 + 1,
     });
@@ -188,9 +200,14 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
     if group.peers.is_rescuing() {
         cluster.insert("rescue".into(), true.into());
     }
+    let accounts = jetstream.accounts();
+    let pending: usize = accounts.iter().map(|account| account.requests_waiting()).sum();
+    let infos: usize = accounts.iter().map(|account| account.infos_waiting()).sum();
+    // More may have come between the two counts.
+    let infos = infos.min(pending);
     let rest = json!({
-        "pending": 0, "pending_requests": 0, "pending_infos": 0,
-        "snapshot": {"pending_entries": entries},
+        "pending": pending, "pending_requests": pending - infos, "pending_infos": infos,
+        "snapshot": snapshot(group),
     });
     extend(&mut cluster, rest);
     Some(cluster.into())

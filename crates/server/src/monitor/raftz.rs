@@ -2,6 +2,7 @@
 
 use hyper::StatusCode;
 use natterjack_jsapi::{GoTime, Nanos};
+use natterjack_raft::Member;
 use natterjack_raft::member::{ServerId, Status, server_key};
 use natterjack_store::LogIndex;
 use serde_json::{Map, Value, json};
@@ -16,6 +17,15 @@ const META_NAME: &str = "_meta_";
 
 fn index(at: Option<LogIndex>) -> u64 {
     at.map_or(0, |at| at.0)
+}
+
+/// Adds the progress of the driver of `member` to the `page` of its group.
+fn add_applied(page: &mut Value, status: &Status, member: &Member) {
+    let committed = index(status.committed);
+    // The driver may have gone on since the status was taken.
+    let applied = index(member.mark().at.map(|at| at.index)).min(committed);
+    page["applied"] = applied.into();
+    page["ipq_apply_len"] = (committed - applied).into();
 }
 
 /// All about one group. Sizes of logs in bytes are not known by group: one journal has them all.
@@ -88,7 +98,9 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
 fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
     let (me, peers) = (meta.peers.me(), meta.peers.all());
     if account == system {
-        let page = group(me, &meta.status(), None, &peers, system);
+        let status = meta.status();
+        let mut page = group(me, &status, meta.leads_since(), &peers, system);
+        add_applied(&mut page, &status, &meta.member());
         return Map::from_iter([(META_NAME.to_owned(), page)]);
     }
     let held = meta.held.all().into_iter();
@@ -98,7 +110,10 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
         let is_alone = assigned.members.len() == 1 && status.members.all().len() <= 1;
         let is_wanted = assigned.account == account && !is_alone;
         is_wanted.then(|| {
-            let page = group(me, &status, replica.leads_since(), &peers, system);
+            let mut page = group(me, &status, replica.leads_since(), &peers, system);
+            if let Some(member) = replica.stream.member() {
+                add_applied(&mut page, &status, &member);
+            }
             (assigned.raft_group(), page)
         })
     });

@@ -128,6 +128,12 @@ impl Requests {
         self.waiting.len()
     }
 
+    /// Number of info requests among them.
+    pub(in crate::jetstream) fn count_infos(&self) -> usize {
+        let is_info = |waiting: &&Waiting| matches!(waiting, Waiting::Call(request) if asks(request));
+        self.waiting.iter().filter(is_info).count()
+    }
+
     /// Takes all queued requests, in order.
     pub(super) fn drain(&mut self) -> std::vec::Drain<'_, Waiting> {
         (self.calls, self.infos) = (0, 0);
@@ -202,6 +208,8 @@ mod tests {
                 Dropped::default()
             );
         }
-        assert_eq!(requests.drain().count(), 1_000);
+        requests.take_in(request("STREAM.PURGE.S"), limits);
+        assert_eq!(requests.count_infos(), 1_000);
+        assert_eq!(requests.drain().count(), 1_001);
     }
 }

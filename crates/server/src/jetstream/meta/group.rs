@@ -51,16 +51,36 @@ struct Unreadable;
 /// Waiter for an entry: gets its place, and whether it counted.
 type Waiting = oneshot::Sender<(u64, Applied)>;
 
+/// Progress of saving the list, for monitoring.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Saving {
+    /// Changes since the list was saved.
+    pub(crate) changes: u64,
+    /// Their size, bytes.
+    pub(crate) bytes: u64,
+    /// When this run last saved the list.
+    pub(crate) last: Option<GoTime>,
+    /// Time it took to encode the list then.
+    pub(crate) took: Duration,
+}
+
 #[derive(Debug, Default)]
 struct State {
     registry: Registry,
     /// The term this server leads in.
     leads: Option<u64>,
+    /// When the last term began.
+    elected: Option<GoTime>,
     waiting: HashMap<u64, Waiting>,
     proposals: u64,
     /// Entries since the list was saved, and the time of the first of them.
     changes: u64,
     since: Option<Instant>,
+    /// Size of those entries, bytes.
+    change_bytes: u64,
+    /// When the list was last saved, and the time it took to encode it.
+    saved_at: Option<GoTime>,
+    saving_took: Duration,
     /// Last known leader, for the log.
     leader: Option<ServerId>,
     /// Since when nobody can decide.
@@ -183,6 +203,23 @@ impl MetaGroup {
     /// Whether this server decides.
     pub(crate) fn leads(&self) -> bool {
         self.state.lock().leads.is_some()
+    }
+
+    /// Since when this server leads.
+    pub(crate) fn leads_since(&self) -> Option<GoTime> {
+        let state = self.state.lock();
+        state.leads.and(state.elected)
+    }
+
+    /// Progress of saving the list.
+    pub(crate) fn saving(&self) -> Saving {
+        let state = self.state.lock();
+        Saving {
+            changes: state.changes,
+            bytes: state.change_bytes,
+            last: state.saved_at,
+            took: state.saving_took,
+        }
     }
 
     /// Whether it is known that nobody decides.
@@ -319,6 +356,7 @@ impl MetaGroup {
             What::Blank { term, mine } => {
                 let mut state = self.state.lock();
                 state.leads = mine.then_some(term);
+                state.elected = Some(clock::wall());
                 state.waiting.clear();
                 return Ok(());
             }
@@ -342,6 +380,7 @@ impl MetaGroup {
             jetstream.note(assigned);
         }
         state.changes += 1;
+        state.change_bytes += bytes.len() as u64;
         state.since.get_or_insert_with(Instant::now);
         let waiting = flight.and_then(|flight| state.waiting.remove(&flight.0));
         if let Some(waiting) = waiting {
@@ -418,7 +457,7 @@ impl MetaGroup {
             jetstream.note(assigned);
         }
         state.registry = registry;
-        (state.changes, state.since, state.leads) = (0, None, None);
+        (state.changes, state.change_bytes, state.since, state.leads) = (0, 0, None, None);
         state.waiting.clear();
     }
 
@@ -454,11 +493,13 @@ impl MetaGroup {
         // An entry may have been applied that the mark does not have yet: applied again, it is void.
         let mark = self.member().mark();
         let Some(at) = mark.at else { return };
+        let begun = Instant::now();
         let mut bytes = state.registry.encode();
         mark.encode(&mut bytes);
+        (state.saved_at, state.saving_took) = (Some(clock::wall()), begun.elapsed());
         self.log.log().save(at.index, &bytes);
         self.member().checkpointed(mark);
-        (state.changes, state.since) = (0, None);
+        (state.changes, state.change_bytes, state.since) = (0, 0, None);
     }
 
     /// Gives the leader of the group, once for each change.

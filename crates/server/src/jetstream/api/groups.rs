@@ -301,7 +301,7 @@ impl MetaGroup {
             Err(error) => {
                 let peer = self.peers.all().into_iter().find(|peer| peer.id == server);
                 let cluster = peer.map_or_else(|| self.cluster(), |peer| peer.cluster);
-                self.choose_outside(&cluster, &config).await.ok_or(error)?
+                self.choose_outside(&cluster, &config, error).await?
             }
         };
         self.place_on(&assigned, &members).await?;

@@ -41,16 +41,26 @@ impl MetaGroup {
         let own = self.cluster();
         let cluster = cluster.filter(has_servers).unwrap_or(&own);
         match self.choose_in(cluster, config, &[], &[]).await {
-            Err(error) => self.choose_outside(cluster, config).await.ok_or(error),
+            Err(error) => self.choose_outside(cluster, config, error).await,
             chosen => chosen,
         }
     }
 
-    /// Servers in the first cluster but `cluster` that has enough suitable ones; none if the configuration names a cluster.
-    pub(crate) async fn choose_outside(&self, cluster: &str, config: &StreamConfig) -> Option<Vec<ServerId>> {
+    /// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream with `error`.
+    ///
+    /// # Errors
+    /// `error` if there is none, if the configuration names a cluster, or if `cluster` only lacks servers that are offline:
+    /// a second of silence must not put a stream into another region for good.
+    pub(crate) async fn choose_outside(
+        &self,
+        cluster: &str,
+        config: &StreamConfig,
+        error: ApiError,
+    ) -> Result<Vec<ServerId>, ApiError> {
         let placement = config.placement.as_ref();
-        if placement.is_some_and(|placement| !placement.cluster.is_empty()) {
-            return None;
+        let is_named = placement.is_some_and(|placement| !placement.cluster.is_empty());
+        if is_named || error.description.contains("peer offline") {
+            return Err(error);
         }
         let peers = self.peers.all().into_iter();
         let mut others: BTreeSet<String> = peers.map(|peer| peer.cluster).collect();
@@ -58,10 +68,10 @@ impl MetaGroup {
         others.retain(|other| !other.is_empty() && other != cluster);
         for other in &others {
             if let Ok(chosen) = self.choose_in(other, config, &[], &[]).await {
-                return Some(chosen);
+                return Ok(chosen);
             }
         }
-        None
+        Err(error)
     }
 
     /// Servers for a stream of this configuration, the one that is to lead first. Those in `keep` hold it already and stay;

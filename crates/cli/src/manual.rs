@@ -15,6 +15,9 @@ pub(crate) fn completion(session: &Session) -> anyhow::Result<()> {
     let Ok(shell) = name.parse::<Shell>() else {
         bail!("shell {name:?}: one of bash, zsh, fish, elvish, powershell");
     };
+    if shell == Shell::Zsh {
+        return Ok(session.out.bytes(tree::zsh_completions().as_bytes())?);
+    }
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut tree::whole(), tree::ROOT, &mut script);
     Ok(session.out.bytes(&script)?)

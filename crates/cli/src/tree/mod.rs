@@ -7,11 +7,13 @@
 //! `name kind sentence`; `name@group` is a flag that means something else in that group.
 
 mod parser;
+mod zsh;
 
 use std::collections::HashMap;
 use std::sync::OnceLock;
 
 pub(crate) use parser::{command_for, resolve, whole};
+pub(crate) use zsh::zsh_completions;
 
 use crate::values;
 

@@ -5,10 +5,12 @@ mod debian;
 mod licences;
 mod manual;
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustix::fs::Mode;
 
 use crate::child::{command, run};
 use crate::outcome::Outcome;
@@ -17,6 +19,8 @@ use crate::workspace::Workspace;
 
 /// Templates, below the root.
 const TEMPLATES: &str = "xtask/dist";
+/// Text of the Apache licence, which is the project's own, below the root.
+const LICENCE: &str = "crates/server/LICENSE";
 /// Shells with completions, and the names under which they look for them.
 const SHELLS: [(&str, &str); 3] = [
     ("bash", "natterjack"),
@@ -40,6 +44,8 @@ struct Parts {
 
 /// Builds everything.
 pub(crate) fn run_all(workspace: &Workspace) -> Result<Outcome> {
+    // Packed files must be readable by all, whatever the mask of the user who packs them.
+    rustix::process::umask(Mode::WGRP | Mode::WOTH);
     let folder = std::path::absolute(workspace.target().join("dist"))?;
     if folder.exists() {
         std::fs::remove_dir_all(&folder)?;
@@ -72,6 +78,7 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
     // With the C library in them the programs run in an empty container, and on any distribution.
     build
         .args(packages)
+        .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .env("RUSTFLAGS", "-C target-feature=+crt-static");
     ensure!(run(&mut build)?, "the programs cannot be built");
     let built = std::path::absolute(workspace.target())?
@@ -124,11 +131,16 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     std::fs::write(path, bytes).with_context(|| path.display().to_string())
 }
 
-/// Copies a file, with its mode, and makes the folders above it.
+/// Copies a file, and makes the folders above it. All may read the copy, and run it if it is a program.
 fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to.parent().context("no folder")?)?;
     std::fs::copy(from, to).with_context(|| from.display().to_string())?;
-    Ok(())
+    let is_program = std::fs::metadata(from)?.permissions().mode() & 0o100 != 0;
+    let mode = if is_program { 0o755 } else { 0o644 };
+    Ok(std::fs::set_permissions(
+        to,
+        std::fs::Permissions::from_mode(mode),
+    )?)
 }
 
 /// Copies all files of a folder, those of its folders, too.
@@ -155,10 +167,7 @@ fn tarball(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<String
     copy_all(&parts.completions, &tree.join("completions"))?;
     copy_all(&parts.manual, &tree.join("man"))?;
     copy(&parts.licences, &tree.join("LICENCES.txt"))?;
-    copy(
-        &workspace.root.join("crates/server/LICENSE"),
-        &tree.join("LICENSE"),
-    )?;
+    copy(&workspace.root.join(LICENCE), &tree.join("LICENSE"))?;
     copy(&workspace.root.join("README.md"), &tree.join("README.md"))?;
     for file in ["natterjack.service", "nats.conf"] {
         copy(&workspace.root.join(TEMPLATES).join(file), &tree.join(file))?;
@@ -183,6 +192,8 @@ fn container(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<()> 
     let template = |name: &str| workspace.root.join(TEMPLATES).join(name);
     copy(&parts.server, &context.join("natterjack-server"))?;
     copy(&parts.tool, &context.join("natterjack"))?;
+    copy(&workspace.root.join(LICENCE), &context.join("LICENSE"))?;
+    copy(&parts.licences, &context.join("LICENCES.txt"))?;
     copy(&template("container.conf"), &context.join("nats-server.conf"))?;
     copy(&template("Containerfile"), &context.join("Dockerfile"))
 }

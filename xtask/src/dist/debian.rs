@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::{Parts, TEMPLATES, copy, copy_all, write};
 use crate::child::{command, run};
@@ -28,7 +28,16 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
     )?;
     copy(&template("nats.conf"), &tree.join("etc/natterjack/nats.conf"))?;
     copy(&parts.licences, &tree.join("usr/share/doc/natterjack/copyright"))?;
+    copy(
+        &template("lintian-overrides"),
+        &tree.join("usr/share/lintian/overrides/natterjack"),
+    )?;
     copy_all(&parts.manual, &tree.join("usr/share/man"))?;
+    output(
+        &tree,
+        "gzip",
+        &["-9", "--no-name", "--recursive", "usr/share/man"],
+    )?;
     for (shell, place) in [
         ("bash", "usr/share/bash-completion/completions"),
         ("zsh", "usr/share/zsh/vendor-completions"),
@@ -41,13 +50,22 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
         "aarch64" => "arm64",
         other => other,
     };
+    let size = output(&tree, "du", &["-sk", "--apparent-size"])?;
+    let size = size.split_whitespace().next().unwrap_or_default();
+    let sums = output(
+        &tree,
+        "find",
+        &["usr", "-type", "f", "-exec", "md5sum", "{}", "+"],
+    )?;
+    write(&tree.join("DEBIAN/md5sums"), sums.as_bytes())?;
     let control = std::fs::read_to_string(template("control"))?;
     let control = control
         .replace("{version}", &parts.version)
+        .replace("{size}", size)
         .replace("{architecture}", architecture);
     write(&tree.join("DEBIAN/control"), control.as_bytes())?;
     write(&tree.join("DEBIAN/conffiles"), b"/etc/natterjack/nats.conf\n")?;
-    for script in ["postinst", "prerm"] {
+    for script in ["postinst", "prerm", "postrm"] {
         let target = tree.join("DEBIAN").join(script);
         copy(&template(script), &target)?;
         std::fs::set_permissions(&target, std::fs::Permissions::from_mode(0o755))?;
@@ -57,4 +75,16 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
     build.arg(&tree).arg(folder.join(&file));
     ensure!(run(&mut build)?, "dpkg-deb failed");
     Ok(Some(file))
+}
+
+/// Runs `program` in `folder` and returns its output.
+fn output(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
+    let output = Command::new(program).args(arguments).current_dir(folder).output();
+    let output = output.with_context(|| format!("cannot run {program}"))?;
+    ensure!(
+        output.status.success(),
+        "{program} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(String::from_utf8(output.stdout)?)
 }

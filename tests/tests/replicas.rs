@@ -9,8 +9,10 @@ use async_nats::jetstream::consumer::pull;
 use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::Config;
 use data_encoding::BASE64;
+use futures_util::StreamExt as _;
 use natterjack_tests::patient::{acknowledge, api, retry, store, take};
-use natterjack_tests::{Outcome, Server, cluster, eventually, run_within, sequences, within};
+use natterjack_tests::{Outcome, Server, cluster, eventually, run_within, sequences, settled, within};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 /// Three servers start, elect and serve, on a busy machine.
@@ -135,6 +137,47 @@ fn a_stream_goes_on_when_its_leader_is_killed() -> Outcome {
             for server in &servers {
                 has_all(server, last).await?;
             }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_suspended_leader_answers_no_get_with_an_old_message() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let config = r#"{"name": "S", "num_replicas": 3}"#;
+        api(&servers[0].client().await?, "STREAM.CREATE.S", config).await?;
+        publish(&servers[0], 0).await?;
+        for round in 1..=3 {
+            let old = leader(&servers, &servers[0]).await?;
+            let client = servers[old].client().await?;
+            let inbox = client.new_inbox();
+            let mut answers = client.subscribe(inbox.clone()).await?;
+            settled(&client).await?;
+            servers[old].signal(Signal::STOP)?;
+            let last = publish(&servers[(old + 1) % servers.len()], round).await?;
+            let ask = || async {
+                let request = r#"{"last_by_subj": "S"}"#.into();
+                let sent = client.publish_with_reply("$JS.API.STREAM.MSG.GET.S", inbox.clone(), request);
+                sent.await?;
+                Outcome::Ok(client.flush().await?)
+            };
+            // The first request waits in the socket, and is read before the server hears of its successor.
+            ask().await?;
+            servers[old].signal(Signal::CONT)?;
+            let message = loop {
+                let Ok(answer) = tokio::time::timeout(ANSWER, answers.next()).await else {
+                    ask().await?;
+                    continue;
+                };
+                let answer: Value = serde_json::from_slice(&answer.ok_or("no subscription")?.payload)?;
+                // A server without a leader refuses the request.
+                if answer["error"]["err_code"] != 10008 {
+                    break answer;
+                }
+            };
+            assert_eq!(message["message"]["seq"], last, "{message}");
         }
         Ok(())
     })

@@ -160,6 +160,8 @@ impl Held {
     }
 
     pub(super) fn put(&self, group: u64, account: &Arc<JsAccount>, stream: Arc<Stream>) {
+        // A repair may end before the first check, and must be logged all the same.
+        let doubted = stream.doubts();
         let mut held = self.0.lock();
         held.groups.insert(stream.group, group);
         let replica = Replica {
@@ -171,7 +173,7 @@ impl Held {
             seen: None,
             compared: None,
             is_odd: None,
-            doubted: false,
+            doubted,
             term: 0,
             since: GoTime::ZERO,
             stranded: None,

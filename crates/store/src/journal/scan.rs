@@ -149,11 +149,8 @@ impl<'a> Scan<'a> {
         let places = self.frames(id, &header, &codec, &mut content);
         // Both headers were durable before the first frame.
         if broken && !places.is_empty() {
-            self.note(
-                id,
-                format!("journal {name}: one of two headers does not verify"),
-                false,
-            );
+            let text = format!("journal {name}: one of two headers does not verify");
+            self.note(id, text, false);
         }
         let before = self.before.filter(|b| b.0 + 1 == id);
         // An empty file was begun on a full disk, and commands went to the one before.

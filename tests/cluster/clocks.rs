@@ -73,6 +73,14 @@ impl Cluster {
             .set(n, seconds)
     }
 
+    /// Whether the running servers read their own clocks.
+    pub(crate) async fn can_shift_clocks(&self) -> Outcome<bool> {
+        self.set_clock(0, 60)?;
+        let is_apart = self.is_apart(0, 30).await;
+        self.set_clock(0, 0)?;
+        is_apart
+    }
+
     /// Whether the clocks of two servers are at least `seconds` apart.
     pub(crate) async fn is_apart(&self, n: usize, seconds: i64) -> Outcome<bool> {
         let mut times = Vec::new();

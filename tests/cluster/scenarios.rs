@@ -458,7 +458,9 @@ async fn disk_full(cluster: &mut Cluster) -> Outcome<String> {
     // Space laid out for the journal already has to be used up.
     eventually("the disk is full", HEALS, || async {
         let _full = js.publish("BULK", vec![7; 512 << 10].into()).await?.await;
-        Ok(cluster.has_said(n, "storage is full")?.then_some(()))
+        // nats-server passes the system's text on.
+        let is_full = cluster.has_said(n, "storage is full")? || cluster.has_said(n, "no space left")?;
+        Ok(is_full.then_some(()))
     })
     .await?;
     load.goes_on(RESUMES).await?;
@@ -555,6 +557,10 @@ async fn random(cluster: &mut Cluster) -> Outcome<String> {
     }
     kinds.extend(harm::ALL.iter().map(|(how, files)| Fault::Damage(*how, *files)));
     cluster.start_all().await?;
+    if !cluster.can_shift_clocks().await? {
+        crate::say("No clock jumps: this server does not take its time from the C library");
+        kinds.retain(|kind| !matches!(kind, Fault::Clock(_)));
+    }
     let load = Load::begin(cluster, 3).await?;
     fill(cluster).await?;
     cluster.keep_old().await?;

@@ -112,6 +112,12 @@ impl<'a> Player<'a> {
                 self.messages(*on, *count, self.within)?;
                 Ok(())
             }
+            Action::Gather(on, count) => {
+                self.messages(*on, *count, self.within)?;
+                self.fence(*on)?;
+                self.said.sort();
+                Ok(())
+            }
             Action::Request(request) => self.request(request).map(|_| ()),
             Action::Ack {
                 on,

@@ -15,6 +15,8 @@ pub(super) enum Action {
     Quiet(char),
     /// `wait A 2`: two messages.
     Wait(char, usize),
+    /// `gather A 2`: two messages, then as `A<~`.
+    Gather(char, usize),
     /// `req A [*2] subject body`: a request and its answers. `none A subject body`: expects silence.
     Request(Request),
     /// `ack A 1 +ACK`: publishes to the ack subject of the case's first message. `ackreq A 1 +ACK`: as a request.
@@ -68,6 +70,7 @@ impl Action {
             "close" => Self::Close(on),
             "flow" => Self::Flow(on, take_headers(rest)?.0),
             "wait" => Self::Wait(on, rest.parse()?),
+            "gather" => Self::Gather(on, rest.parse()?),
             "req" => Self::Request(Request::parse(on, rest, 1)?),
             "none" => Self::Request(Request::parse(on, rest, 0)?),
             "pub" => Self::Send(on, publish(rest)?),

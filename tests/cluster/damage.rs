@@ -55,6 +55,18 @@ pub(crate) const ALL: &[(Harm, Files)] = &[
     (Harm::Old, Files::WholeLog),
 ];
 
+/// Damage that found nothing to change, such as an old file that is still the current one.
+#[derive(Debug)]
+pub(crate) struct Unharmed(Harm, Files);
+
+impl std::fmt::Display for Unharmed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} of {:?} changes nothing", self.0, self.1)
+    }
+}
+
+impl std::error::Error for Unharmed {}
+
 impl Files {
     fn has(self, path: &Path) -> bool {
         let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
@@ -145,7 +157,7 @@ impl Cluster {
     /// Damages files of a server that does not run: all that tell of its state, or one of the others.
     ///
     /// # Errors
-    /// When nothing is different then.
+    /// [`Unharmed`] when nothing is different then.
     pub(crate) fn damage(&self, n: usize, how: Harm, files: Files) -> Outcome<String> {
         let store = self.nodes[n].folder.join("store");
         let old = self.nodes[n].folder.join("old");
@@ -176,7 +188,7 @@ impl Cluster {
             }
         }
         if harmed.is_empty() {
-            return Err(format!("{how:?} of {files:?} changes nothing").into());
+            return Err(Unharmed(how, files).into());
         }
         Ok(harmed.join(", "))
     }

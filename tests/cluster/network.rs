@@ -144,15 +144,15 @@ impl Place {
         ))
     }
 
-    /// Whether anything had to wait for the slow wire.
+    /// Whether anything had to wait for the slow wire, in either direction: a follower without clients sends little.
     pub(crate) fn has_waited(&self) -> Outcome<bool> {
         let holder = self.holder.as_ref().ok_or("links are slow only for root")?;
-        let shown = Command::new("nsenter")
-            .args(["-t", &holder.id().to_string(), "-n"])
-            .args(["tc", "-s", "qdisc", "show", "dev", "eth0"])
-            .output()?;
+        let (pid, n) = (holder.id(), self.ip.octets()[2]);
+        let show = format!("tc -s qdisc show dev v{n}; nsenter -t {pid} -n tc -s qdisc show dev eth0");
+        let shown = Command::new("sh").args(["-c", &show]).output()?;
         let text = String::from_utf8_lossy(&shown.stdout);
-        Ok(text.contains("tbf") && !text.contains("overlimits 0"))
+        let has_waited = |queue: &str| queue.starts_with("tbf") && !queue.contains("overlimits 0");
+        Ok(text.split("qdisc ").any(has_waited))
     }
 }
 

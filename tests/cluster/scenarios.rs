@@ -583,8 +583,12 @@ async fn random(cluster: &mut Cluster) -> Outcome<String> {
             // Two damaged copies of three may be more than can be healed.
             settled(cluster, 3).await?;
         }
-        worst = worst.max(suffer(cluster, &load, fault, n).await?);
-        faults += 1;
+        match suffer(cluster, &load, fault, n).await {
+            Ok(gap) => (faults, worst) = (faults + 1, worst.max(gap)),
+            // Chance may pick files that have not changed since their copy. Such a fault is not counted.
+            Err(error) if error.is::<harm::Unharmed>() => fault.end(cluster, n).await?,
+            Err(error) => return Err(error),
+        }
     }
     let registers = registers.end().await?;
     let told = finish(cluster, load, 3).await?;

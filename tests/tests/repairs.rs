@@ -104,6 +104,27 @@ fn a_replica_with_lost_files_is_copied_anew() -> Outcome {
     })
 }
 
+#[test]
+fn a_server_without_its_list_is_ill_until_it_has_its_replicas() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        make(&servers[0], "S", "file").await?;
+        fill(&servers[0].jetstream().await?, "S", 1..=20).await?;
+        let gone = follower(&servers, "S").await?;
+        has(&servers[gone], 20).await?;
+        for _ in 0..3 {
+            servers[gone].interrupt().await?;
+            lose(&jetstream_folder(&servers[gone]).join("groups"))?;
+            servers[gone].restart().await?;
+            // Without pauses: a false answer would last for a moment only.
+            while !servers[gone].page("/healthz").await?.contains(r#""status":"ok""#) {}
+            let page = servers[gone].page("/jsz?streams=true").await?;
+            assert!(page.contains("stream_detail"), "{page}");
+        }
+        Ok(())
+    })
+}
+
 /// Copies the files of the folder `from` to the new folder `to`.
 fn copy_folder(from: &Path, to: &Path) -> Outcome {
     std::fs::create_dir(to)?;

@@ -55,7 +55,7 @@ fn cluster(jetstream: &JetStream, only_list: bool) -> Result<(), Ill> {
     if status.leader.is_none() {
         return unavailable("JetStream has not established contact with a meta leader");
     }
-    if !group.is_current() {
+    if !group.is_current() || !group.has_caught_up() {
         return unavailable("JetStream is not current with the meta leader");
     }
     match group.lacking() {

@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::future::ready;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -122,6 +122,8 @@ pub(crate) struct MetaGroup {
     /// Last entry that this server had when it started.
     pub(super) known_at_start: u64,
     started: Instant,
+    /// Whether the list has reached a leader's commit since then.
+    has_reached_leader: AtomicBool,
 }
 
 impl MetaGroup {
@@ -174,6 +176,7 @@ impl MetaGroup {
             lost_upto: AtomicU64::new(doubts_at),
             known_at_start,
             started: Instant::now(),
+            has_reached_leader: AtomicBool::new(false),
         });
         group.read(|registry| {
             for assigned in registry.streams() {
@@ -253,6 +256,18 @@ impl MetaGroup {
             self.lost_upto
                 .store(end_of(&self.log, applied), Ordering::Relaxed);
         }
+    }
+
+    /// Whether the list has what was committed before this server started. Until then it may not name the streams that belong
+    /// here. Later entries under way do not count, or a busy cluster would seem ill.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        let member = self.member();
+        if member.doubts() || member.lacks().is_some() {
+            return false;
+        }
+        let applied = *self.applied.borrow();
+        let is_there = self.leads() || member.leader_commit().is_some_and(|commit| commit.0 <= applied);
+        self.has_reached_leader.fetch_or(is_there, Ordering::Relaxed) || is_there
     }
 
     /// Notes whether somebody can decide.

@@ -97,6 +97,8 @@ pub(crate) struct Load {
     told: Arc<Mutex<Told>>,
     ends: watch::Sender<bool>,
     tasks: Vec<JoinHandle<()>>,
+    /// Number of this load, which its message ids begin with.
+    number: u32,
     consumer: JoinHandle<()>,
     consumed: watch::Sender<bool>,
 }
@@ -230,6 +232,7 @@ impl Load {
             told,
             ends,
             tasks,
+            number: load,
             consumer,
             consumed,
         };
@@ -239,6 +242,18 @@ impl Load {
 
     fn count(&self) -> usize {
         lock(&self.told).acknowledged.len()
+    }
+
+    /// Adds a publisher for each server that never goes to another. Restarts gather the others on the server that has run
+    /// longest, and a fault that cuts that one off stops them all.
+    pub(crate) async fn add_residents(&mut self, cluster: &Cluster) -> Outcome {
+        for n in 0..cluster.nodes.len() {
+            let js = context(cluster.client_of(n).await?);
+            let (told, ends) = (Arc::clone(&self.told), self.ends.subscribe());
+            let publisher = publish(js, self.number, PUBLISHERS + n, told, ends);
+            self.tasks.push(tokio::spawn(publisher));
+        }
+        Ok(())
     }
 
     /// Waits for a hundred more acknowledged messages.

@@ -9,6 +9,7 @@ mod faults;
 mod load;
 mod many;
 mod network;
+mod random;
 mod registers;
 mod scenarios;
 mod servers;

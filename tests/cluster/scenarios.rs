@@ -1,7 +1,7 @@
 //! The named scenarios. Each starts a cluster of its own, has something happen to it under load, and reads all replicas at the end.
 
 use std::pin::Pin;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use natterjack_tests::patient::retry;
 use natterjack_tests::{Outcome, eventually};
@@ -180,7 +180,7 @@ pub(crate) const RANDOM: Scenario = Scenario {
     name: "random",
     about: "random faults, one after the other",
     is_selected: false,
-    run: |c| Box::pin(random(c)),
+    run: |c| Box::pin(crate::random::run(c)),
 };
 
 /// Large messages, and their size.
@@ -202,7 +202,7 @@ const REPORTS_SHOWN: usize = 8;
 /// Verdict on a scenario that this user cannot run.
 const ROOT: &str = "left out: it takes root";
 
-async fn finish(cluster: &Cluster, load: Load, replicas: usize) -> Outcome<String> {
+pub(crate) async fn finish(cluster: &Cluster, load: Load, replicas: usize) -> Outcome<String> {
     let told = load.end(HEALS).await?;
     check(cluster, &told, replicas).await
 }
@@ -322,7 +322,7 @@ async fn pause_power(cluster: &mut Cluster) -> Outcome<String> {
 }
 
 /// Puts messages into the stream that fill files.
-async fn fill(cluster: &Cluster) -> Outcome {
+pub(crate) async fn fill(cluster: &Cluster) -> Outcome {
     let js = cluster.jetstream().await?;
     for n in 0..BULK {
         let mut body = format!("bulk-{n}-").into_bytes();
@@ -546,53 +546,4 @@ async fn moving(cluster: &mut Cluster) -> Outcome<String> {
     let gap = load.longest_gap(begin);
     let told = finish(cluster, load, 3).await?;
     Ok(format!("longest pause {gap:.1} s; {told}"))
-}
-
-async fn random(cluster: &mut Cluster) -> Outcome<String> {
-    let mut kinds = vec![Fault::Kill, Fault::Stop, Fault::Pause, Fault::Clock(60)];
-    cluster.own_clocks()?;
-    if can_cut() {
-        cluster.power_disks()?;
-        kinds.extend([Fault::Cut, Fault::Deaf, Fault::Mute, Fault::Slow, Fault::Power]);
-    }
-    kinds.extend(harm::ALL.iter().map(|(how, files)| Fault::Damage(*how, *files)));
-    cluster.start_all().await?;
-    if !cluster.can_shift_clocks().await? {
-        crate::say("No clock jumps: this server does not take its time from the C library");
-        kinds.retain(|kind| !matches!(kind, Fault::Clock(_)));
-    }
-    let load = Load::begin(cluster, 3).await?;
-    fill(cluster).await?;
-    cluster.keep_old().await?;
-    let registers = Registers::begin(cluster).await?;
-    let end = Instant::now() + Duration::from_secs_f64(cluster.given.minutes * 60.0);
-    let mut state = cluster.given.seed;
-    let mut next = |n: usize| {
-        // splitmix64: the same seed gives the same faults.
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((z ^ (z >> 31)) % u64::try_from(n).unwrap_or(1)).unwrap_or(0)
-    };
-    let (mut faults, mut worst) = (0, 0.0f64);
-    while Instant::now() < end {
-        let fault = kinds[next(kinds.len())];
-        let n = next(cluster.nodes.len());
-        crate::say(&format!("{fault:?} of {}", cluster.nodes[n].name));
-        if matches!(fault, Fault::Damage(..)) {
-            // Two damaged copies of three may be more than can be healed.
-            settled(cluster, 3).await?;
-        }
-        match suffer(cluster, &load, fault, n).await {
-            Ok(gap) => (faults, worst) = (faults + 1, worst.max(gap)),
-            // Chance may pick files that have not changed since their copy. Such a fault is not counted.
-            Err(error) if error.is::<harm::Unharmed>() => fault.end(cluster, n).await?,
-            Err(error) => return Err(error),
-        }
-    }
-    let registers = registers.end().await?;
-    let told = finish(cluster, load, 3).await?;
-    Ok(format!(
-        "{faults} faults, longest pause {worst:.1} s; {registers}; {told}"
-    ))
 }

@@ -264,6 +264,12 @@ impl Cluster {
         Ok(options().connect(self.urls()).await?)
     }
 
+    /// A client that connects to server `n` only.
+    pub(crate) async fn client_of(&self, n: usize) -> Outcome<Client> {
+        let url = self.urls().swap_remove(n);
+        Ok(options().ignore_discovered_servers().connect(url).await?)
+    }
+
     /// A client for heavy load, whose subscriptions hold `messages`.
     pub(crate) async fn client_with_room(&self, messages: usize) -> Outcome<Client> {
         let options = ConnectOptions::new().subscription_capacity(messages);

@@ -1,0 +1,65 @@
+//! Random faults under load, for as long as `--minutes` says.
+
+use std::time::{Duration, Instant};
+
+use natterjack_tests::Outcome;
+
+use crate::check::settled;
+use crate::damage as harm;
+use crate::faults::{Fault, suffer};
+use crate::load::Load;
+use crate::network::can_cut;
+use crate::registers::Registers;
+use crate::scenarios::{fill, finish};
+use crate::servers::Cluster;
+
+/// Has one fault after the other happen until the given minutes are over.
+pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
+    let mut kinds = vec![Fault::Kill, Fault::Stop, Fault::Pause, Fault::Clock(60)];
+    cluster.own_clocks()?;
+    if can_cut() {
+        cluster.power_disks()?;
+        kinds.extend([Fault::Cut, Fault::Deaf, Fault::Mute, Fault::Slow, Fault::Power]);
+    }
+    kinds.extend(harm::ALL.iter().map(|(how, files)| Fault::Damage(*how, *files)));
+    cluster.start_all().await?;
+    if !cluster.can_shift_clocks().await? {
+        crate::say("No clock jumps: this server does not take its time from the C library");
+        kinds.retain(|kind| !matches!(kind, Fault::Clock(_)));
+    }
+    let mut load = Load::begin(cluster, 3).await?;
+    load.add_residents(cluster).await?;
+    fill(cluster).await?;
+    cluster.keep_old().await?;
+    let registers = Registers::begin(cluster).await?;
+    let end = Instant::now() + Duration::from_secs_f64(cluster.given.minutes * 60.0);
+    let mut state = cluster.given.seed;
+    let mut next = |n: usize| {
+        // splitmix64: the same seed gives the same faults.
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        usize::try_from((z ^ (z >> 31)) % u64::try_from(n).unwrap_or(1)).unwrap_or(0)
+    };
+    let (mut faults, mut worst) = (0, 0.0f64);
+    while Instant::now() < end {
+        let fault = kinds[next(kinds.len())];
+        let n = next(cluster.nodes.len());
+        crate::say(&format!("{fault:?} of {}", cluster.nodes[n].name));
+        if matches!(fault, Fault::Damage(..)) {
+            // Two damaged copies of three may be more than can be healed.
+            settled(cluster, 3).await?;
+        }
+        match suffer(cluster, &load, fault, n).await {
+            Ok(gap) => (faults, worst) = (faults + 1, worst.max(gap)),
+            // Chance may pick files that have not changed since their copy. Such a fault is not counted.
+            Err(error) if error.is::<harm::Unharmed>() => fault.end(cluster, n).await?,
+            Err(error) => return Err(error),
+        }
+    }
+    let registers = registers.end().await?;
+    let told = finish(cluster, load, 3).await?;
+    Ok(format!(
+        "{faults} faults, longest pause {worst:.1} s; {registers}; {told}"
+    ))
+}

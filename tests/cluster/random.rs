@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use natterjack_tests::Outcome;
+use natterjack_tests::{Noise, Outcome};
 
 use crate::check::settled;
 use crate::damage as harm;
@@ -33,18 +33,11 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     cluster.keep_old().await?;
     let registers = Registers::begin(cluster).await?;
     let end = Instant::now() + Duration::from_secs_f64(cluster.given.minutes * 60.0);
-    let mut state = cluster.given.seed;
-    let mut next = |n: usize| {
-        // splitmix64: the same seed gives the same faults.
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((z ^ (z >> 31)) % u64::try_from(n).unwrap_or(1)).unwrap_or(0)
-    };
+    let mut noise = Noise::new(cluster.given.seed);
     let (mut faults, mut worst) = (0, 0.0f64);
     while Instant::now() < end {
-        let fault = kinds[next(kinds.len())];
-        let n = next(cluster.nodes.len());
+        let fault = kinds[noise.below(kinds.len())];
+        let n = noise.below(cluster.nodes.len());
         crate::say(&format!("{fault:?} of {}", cluster.nodes[n].name));
         if matches!(fault, Fault::Damage(..)) {
             // Two damaged copies of three may be more than can be healed.

@@ -114,9 +114,10 @@ impl<'a> Player<'a> {
             }
             Action::Gather(on, count) => {
                 self.messages(*on, *count, self.within)?;
-                self.fence(*on)?;
-                self.said.sort();
-                Ok(())
+                self.act(&Action::Fence {
+                    on: *on,
+                    sorted: true,
+                })
             }
             Action::Request(request) => self.request(request).map(|_| ()),
             Action::Ack {

@@ -158,7 +158,9 @@ fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.on_thread_unpark(crate::jetstream::rounds::note_pause);
+    let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             tracing::error!(target: FATAL, "{error}");

@@ -61,7 +61,7 @@ pub use disk::{Disk, DiskFile, OsDisk};
 pub use figures::StoreStats;
 pub use group::Log;
 pub use ids::{GroupId, LogIndex, Seq};
-pub use journal::{AppendError, Completion, JournalStats, SyncMode};
+pub use journal::{AppendError, Borrower, Completion, JournalStats, Rounds, SyncMode};
 pub use label::read_plain_label;
 pub use log::{Snapshot, Storage, StreamOptions, accounted};
 pub use member::{LogBody, LogId, LogRecord, MemberLog};

@@ -165,6 +165,13 @@ impl Store {
         self.context.journal.step();
     }
 
+    /// Offers small rounds of the journal to `borrower` while the disk syncs quickly. Only a store's first borrower gets
+    /// offers.
+    #[must_use]
+    pub fn lend_rounds(&self, borrower: Box<dyn crate::Borrower>) -> crate::Rounds {
+        self.context.journal.lend(borrower)
+    }
+
     fn open_as(
         disk: Arc<dyn Disk>,
         root: &Path,

@@ -19,6 +19,7 @@ mod reach;
 pub(crate) mod replicas;
 mod restore;
 mod role;
+pub(crate) mod rounds;
 mod services;
 mod source_task;
 pub(crate) mod storage;
@@ -154,6 +155,7 @@ impl JetStream {
     /// When the store cannot be read, or a stream's folder is another stream's; the text is for the log.
     pub(crate) fn start(self: &Arc<Self>) -> Result<(), String> {
         self.refuse_misplaced()?;
+        rounds::borrow(&self.store);
         for account in self.host.accounts().all() {
             if *account.name != *self.host.system_account() && !account.is_placeholder.load(Ordering::Acquire)
             {

@@ -9,6 +9,7 @@ pub(crate) mod frame;
 mod header;
 mod held;
 mod layout;
+mod lend;
 mod newest;
 pub(crate) mod part;
 mod preallocate;
@@ -27,8 +28,8 @@ mod writer;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -41,6 +42,7 @@ pub(crate) use erase::Erasure;
 use files::Files;
 pub(crate) use frame::BODY_AT;
 use held::Contents;
+pub use lend::{Borrower, Rounds};
 pub(crate) use room::Uncopied;
 pub use stats::JournalStats;
 
@@ -78,7 +80,7 @@ pub enum AppendError {
     Io(String),
 }
 
-/// Called once, from the journal's thread, when an entry is durable or has failed.
+/// Called once, from the thread that writes the journal, when an entry is durable or has failed.
 pub type Completion = Box<dyn FnOnce(Result<(), AppendError>) + Send>;
 
 pub(crate) struct Pending {
@@ -106,11 +108,25 @@ struct Queue {
     ended: bool,
     flush: Vec<std::sync::mpsc::SyncSender<()>>,
     poison: Option<String>,
+    lending: lend::Lending,
+}
+
+impl Queue {
+    /// Whether there is work besides entries, which only the journal's thread does.
+    const fn has_chores(&self) -> bool {
+        let is_asked = !self.flush.is_empty() || !self.released.is_empty() || !self.erasures.is_empty();
+        is_asked || self.is_full || self.stop
+    }
+
+    const fn is_idle(&self) -> bool {
+        self.pending.is_empty() && !self.has_chores()
+    }
 }
 
 pub(crate) struct Shared {
     queue: Mutex<Queue>,
     wake: Condvar,
+    borrower: OnceLock<Box<dyn Borrower>>,
     stats: Mutex<JournalStats>,
     /// Groups that need old files and are asked for a checkpoint.
     pinning: Mutex<Vec<GroupId>>,
@@ -177,6 +193,8 @@ pub(crate) struct Settings {
 pub(crate) struct Journal {
     shared: Arc<Shared>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+    /// The writer of the thread, for lent rounds.
+    lent: Weak<Mutex<writer::Writer>>,
     /// The writer in a simulation, which runs every round itself.
     stepped: Option<Mutex<writer::Writer>>,
 }
@@ -218,6 +236,7 @@ impl Journal {
         let shared = Arc::new(Shared {
             queue: Mutex::default(),
             wake: Condvar::new(),
+            borrower: OnceLock::new(),
             stats: Mutex::default(),
             pinning: Mutex::default(),
             full: AtomicBool::new(false),
@@ -239,19 +258,23 @@ impl Journal {
             return Ok(Self {
                 shared,
                 thread: Mutex::default(),
+                lent: Weak::new(),
                 stepped: Some(Mutex::new(writer)),
             });
         }
+        let writer = Arc::new(Mutex::new(writer));
+        let lent = Arc::downgrade(&writer);
         let thread = std::thread::Builder::new().name("journal".into()).spawn({
             let ended = Ended(Arc::clone(&shared));
             move || {
                 let _until_here = ended;
-                writer.run();
+                writer::Writer::run(&writer);
             }
         })?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),
+            lent,
             stepped: None,
         })
     }
@@ -270,8 +293,7 @@ impl Journal {
             EntryBody::Command(body) => body.len(),
         };
         queue.pending.push(pending);
-        drop(queue);
-        self.shared.wake.notify_one();
+        self.shared.announce(queue);
         Ok(())
     }
 
@@ -286,9 +308,14 @@ impl Journal {
         }
         queue.bytes += layout::body_bytes(&pending.body).len();
         queue.pending.push(pending);
-        drop(queue);
-        self.shared.wake.notify_one();
+        self.shared.announce(queue);
         Ok(())
+    }
+
+    /// Offers small rounds to `borrower` from now on, if it is the first.
+    pub(crate) fn lend(&self, borrower: Box<dyn Borrower>) -> Rounds {
+        let _only_the_first = self.shared.borrower.set(borrower);
+        Rounds(Weak::clone(&self.lent))
     }
 
     /// The last frame known to be on disk.

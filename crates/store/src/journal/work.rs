@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
+
 use super::erase::Erasure;
 use super::writer::{Writer, split_round};
 use super::{Pending, Queue, SyncMode};
@@ -44,13 +46,17 @@ impl Work {
 }
 
 impl Writer {
-    pub(super) fn run(mut self) {
-        self.ask_pinning();
+    pub(super) fn run(writer: &Mutex<Self>) {
+        let mut writer = writer.lock();
+        writer.ask_pinning();
+        let mut has_waited = false;
         loop {
-            let work = self.wait();
-            if !self.work(work) {
+            let work = writer.wait(has_waited);
+            let has_entries = !work.pending.is_empty();
+            if !writer.work(work) {
                 return;
             }
+            has_waited = has_entries && Self::lend(&mut writer);
         }
     }
 
@@ -66,16 +72,7 @@ impl Writer {
             let _refused_until_there_is_space = self.failed(&std::io::ErrorKind::StorageFull.into());
         }
         self.let_go(work.released);
-        let mut pending = work.pending;
-        if !self.held.is_empty() {
-            // Entries of replicas stay in order: held ones go first.
-            pending.splice(0..0, std::mem::take(&mut self.held));
-        }
-        while !pending.is_empty() {
-            let rest = split_round(&mut pending);
-            self.round(pending);
-            pending = rest;
-        }
+        self.write_entries(work.pending);
         self.erase(work.erasures);
         let due = self
             .dirty_since
@@ -94,6 +91,31 @@ impl Writer {
         !work.stop
     }
 
+    /// Writes `pending` in as many rounds as it takes.
+    pub(super) fn write_entries(&mut self, mut pending: Vec<Pending>) {
+        if !self.held.is_empty() {
+            // Entries of replicas stay in order: held ones go first.
+            pending.splice(0..0, std::mem::take(&mut self.held));
+        }
+        while !pending.is_empty() {
+            let rest = split_round(&mut pending);
+            self.round(pending);
+            pending = rest;
+        }
+    }
+
+    /// Whether the last write used direct I/O, so that a mark should wait.
+    fn is_cold(&self) -> bool {
+        self.current.as_ref().is_some_and(|c| c.tail.is_cold())
+    }
+
+    /// Records which frames are durable, if that takes only a copy into the system's cache.
+    pub(super) fn mark_if_cached(&mut self) {
+        if self.marked < self.synced && !self.is_cold() {
+            self.mark();
+        }
+    }
+
     /// Longest time written entries may stay unsynced.
     const fn unsynced_for(&self) -> Duration {
         match self.settings.sync {
@@ -103,17 +125,11 @@ impl Writer {
     }
 
     /// Waits for work. When idle, first records which frames are durable.
-    fn wait(&mut self) -> Work {
-        let mut may_linger = self.current.as_ref().is_some_and(|c| c.tail.is_cold());
+    fn wait(&mut self, has_waited: bool) -> Work {
+        let mut may_linger = !has_waited && self.is_cold();
         let mut queue = self.shared.queue.lock();
         loop {
-            let idle = queue.pending.is_empty()
-                && queue.flush.is_empty()
-                && queue.released.is_empty()
-                && queue.erasures.is_empty()
-                && !queue.is_full
-                && !queue.stop;
-            if !idle {
+            if !queue.is_idle() {
                 return Work::take(&mut queue);
             }
             if self.marked < self.synced {

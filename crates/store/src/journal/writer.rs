@@ -13,6 +13,7 @@ use super::files::{CreateError, FRAMES_AT, Files};
 use super::frame::{BODY_AT, Frame, Seed, stride};
 use super::held::Contents;
 use super::layout::{FrameContext, GAP_BYTES_MAX, Layout, body_bytes};
+use super::lend::Pace;
 use super::part::{Heads, Part};
 use super::reserve::Reserve;
 use super::room::Room;
@@ -106,6 +107,7 @@ pub(super) struct Writer {
     pub(super) reserve: Reserve,
     pub(super) room: Room,
     pub(super) witness: Witness,
+    pub(super) pace: Pace,
     pieces: Pieces,
     pub(super) current: Option<Current>,
     pub(super) next_lsn: u64,
@@ -162,6 +164,7 @@ impl Writer {
             reserve,
             room,
             witness,
+            pace: Pace::default(),
             pieces: Pieces::new(piece_bytes(settings.file_bytes)),
             current: None,
             next_lsn,
@@ -339,14 +342,22 @@ impl Writer {
         AppendError::Full
     }
 
+    /// Whether `entries` with bodies of `bytes` need neither another file nor more space in this one.
+    pub(super) fn has_space_for(&self, entries: usize, bytes: usize) -> bool {
+        let most = bytes + entries * stride(BODY_AT + self.files.seal_bytes() + 1);
+        let has_space = |c: &Current| c.at + most as u64 + self.command_bytes() <= c.reserved;
+        self.current.as_ref().is_some_and(has_space)
+    }
+
+    /// Bytes of a file that messages leave to commands.
+    fn command_bytes(&self) -> u64 {
+        COMMAND_BYTES.min(self.settings.file_bytes / 8)
+    }
+
     /// Makes room for `bytes` more: begins another file when this one is full, and reserves space ahead. On a full disk
     /// commands stay in the current file.
     fn ensure_file(&mut self, bytes: u64, commands: bool) -> Result<(), AppendError> {
-        let spare = if commands {
-            0
-        } else {
-            COMMAND_BYTES.min(self.settings.file_bytes / 8)
-        };
+        let spare = if commands { 0 } else { self.command_bytes() };
         // A file never grows beyond its first size: syncs would wait for its new length and for zeros.
         let is_marked = |c: &Current| c.source.is_some() || !self.needs_mark;
         let has_room = |c: &Current| c.at <= FRAMES_AT || c.at + bytes + spare <= self.settings.file_bytes;
@@ -484,7 +495,9 @@ impl Writer {
             return self.doubt(last, error);
         }
         self.note_synced();
-        self.shared.stats.lock().note_sync(began.elapsed());
+        let took = began.elapsed();
+        self.pace.note(took);
+        self.shared.stats.lock().note_sync(took);
         Ok(())
     }
 

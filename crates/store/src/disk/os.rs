@@ -118,12 +118,9 @@ struct OsFile(File);
 impl OsFile {
     /// Whether what is written goes past the operating system's memory from now on; `false` if the system refuses that.
     fn set_direct(&self, on: bool) -> bool {
-        use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
-        let set = fcntl_getfl(&self.0).and_then(|mut flags| {
-            flags.set(OFlags::DIRECT, on);
-            fcntl_setfl(&self.0, flags)
-        });
-        set.is_ok()
+        use rustix::fs::{OFlags, fcntl_setfl};
+        // The file was opened without any other flag that this call changes.
+        fcntl_setfl(&self.0, if on { OFlags::DIRECT } else { OFlags::empty() }).is_ok()
     }
 
     fn write_once(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {

@@ -30,8 +30,9 @@ impl StreamLog {
             }
             self.push(record, batch.body.slice(at..at + record.stride()), removed);
         }
-        if follows && self.storage == Storage::File && !self.compress {
-            self.large_batches.push(batch);
+        let is_all = follows && self.last().next().0 - batch.base_seq.0 == u64::from(batch.count);
+        if is_all && self.storage == Storage::File && !self.compress {
+            self.whole_batches.push(batch, &self.tail);
         }
         self.spill_subjects();
         self.relieve_tail();

@@ -144,7 +144,7 @@ impl StreamLog {
             limit,
             from,
             tail,
-            is_plain.then_some(&self.large_batches),
+            is_plain.then_some(&self.whole_batches),
         );
         let covers = laid.covers;
         self.tail_placed += covers;
@@ -220,7 +220,7 @@ impl StreamLog {
             self.uncopied.take(record.map_or(0, |b| b.len() as u64));
         }
         self.tail_base = Seq(self.tail_base.0 + covers as u64);
-        self.large_batches.drop_before(self.tail_base);
+        self.whole_batches.drop_before(self.tail_base);
         self.tail_placed -= covers.min(self.tail_placed);
         if self.tail.is_empty() && self.tail.capacity() > 1024 {
             self.tail = VecDeque::new();

@@ -1,5 +1,5 @@
-//! Assigns records of the tail to offsets in a segment. Large batches are written from their place in memory without a
-//! copy: padding before them aligns both to the same offset in a page.
+//! Assigns records of the tail to offsets in a segment. A batch that is still whole is written as one part; a large one
+//! from its place in memory without a copy, since padding before it aligns both to the same offset in a page.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,26 +21,47 @@ struct Whole {
     bytes: Bytes,
 }
 
+impl Whole {
+    /// Sequence after its last record.
+    const fn end(&self) -> Seq {
+        Seq(self.base.0 + self.count as u64)
+    }
+
+    /// Whether it is written without a copy.
+    fn is_large(&self) -> bool {
+        is_lent(&self.bytes) && are_large(self.count, self.bytes.len() as u64)
+    }
+}
+
 /// Padding at `at`, bytes, so that a large batch has the same offset in its page as in memory.
 fn gap(at: u64) -> usize {
     let into = usize::try_from(at % DIRECT_BYTES as u64).unwrap_or(0);
     (DIRECT_BYTES + BODY_AT - into) % DIRECT_BYTES
 }
 
-/// Large batches in the tail, by first sequence.
+/// Batches whose records are all in the tail, by first sequence.
 #[derive(Debug, Default)]
-pub(super) struct LargeBatches(VecDeque<Whole>);
+pub(super) struct WholeBatches(VecDeque<Whole>);
 
-impl LargeBatches {
-    /// Adds a batch of the tail if it is large.
-    pub(super) fn push(&mut self, batch: &Batch) {
-        let (bytes, count) = (&batch.body, batch.count as usize);
-        if is_lent(bytes) && are_large(count, bytes.len() as u64) {
-            self.0.push_back(Whole {
-                base: batch.base_seq,
-                count,
-                bytes: bytes.clone(),
-            });
+impl WholeBatches {
+    /// Adds the batch that `tail` ends with, unless a record of it is missing there.
+    pub(super) fn push(&mut self, batch: &Batch, tail: &VecDeque<Option<Bytes>>) {
+        let whole = Whole {
+            base: batch.base_seq,
+            count: batch.count as usize,
+            bytes: batch.body.clone(),
+        };
+        let kept = tail.iter().rev().take(whole.count).flatten().map(Bytes::len);
+        if (whole.count > 1 || whole.is_large()) && kept.sum::<usize>() == whole.bytes.len() {
+            self.0.push_back(whole);
+        }
+    }
+
+    /// Drops the batch with `seq`, which was removed: its memory must go with its last record.
+    pub(super) fn forget(&mut self, seq: Seq) {
+        let n = self.0.partition_point(|whole| whole.end() <= seq);
+        if self.0.get(n).is_some_and(|whole| whole.base <= seq) {
+            self.0.remove(n);
         }
     }
 
@@ -59,7 +80,7 @@ impl LargeBatches {
 
     /// Drops batches that reach `end` or beyond.
     pub(super) fn truncate(&mut self, end: Seq) {
-        while self.0.back().is_some_and(|w| w.base.0 + w.count as u64 > end.0) {
+        while self.0.back().is_some_and(|whole| whole.end() > end) {
             self.0.pop_back();
         }
     }
@@ -82,27 +103,30 @@ pub(super) fn lay_out<'a>(
     limit: u64,
     from: Seq,
     tail: impl Iterator<Item = &'a Option<Bytes>> + Clone,
-    large_batches: Option<&LargeBatches>,
+    whole_batches: Option<&WholeBatches>,
 ) -> SegmentLayout {
     let mut laid = SegmentLayout::default();
     let Offsets::Ram(offsets) = &mut segment.offsets else {
         return laid;
     };
     let offsets = Arc::make_mut(offsets);
-    // Records up to here are part of a large batch.
+    // Records up to here are part of a whole batch.
     let mut within = 0;
     for (n, record) in tail.clone().enumerate() {
         if n >= within {
             if segment.len >= limit {
                 break;
             }
-            let whole = large_batches.and_then(|w| w.at(Seq(from.0 + n as u64)));
+            let whole = whole_batches.and_then(|w| w.at(Seq(from.0 + n as u64)));
+            let fits = |whole: &&Whole| whole.is_large() || segment.len + whole.bytes.len() as u64 <= limit;
             let is_there = |whole: &&Whole| tail.clone().skip(n).take(whole.count).all(Option::is_some);
-            if let Some(whole) = whole.filter(is_there) {
-                let gap = gap(segment.len);
-                laid.parts.push(Bytes::from_static(&ZEROS[..gap]));
+            if let Some(whole) = whole.filter(fits).filter(is_there) {
+                if whole.is_large() {
+                    let gap = gap(segment.len);
+                    laid.parts.push(Bytes::from_static(&ZEROS[..gap]));
+                    segment.len += gap as u64;
+                }
                 laid.parts.push(whole.bytes.clone());
-                segment.len += gap as u64;
                 within = n + whole.count;
             }
         }

@@ -84,7 +84,7 @@ const DRAIN_BYTES: u64 = 1024 * 1024;
 /// The same while all streams together exceed their memory, bytes.
 const DRAIN_SMALL_BYTES: u64 = 64 * 1024;
 /// Size of the tail above which the stream is overloaded, bytes.
-const TAIL_BYTES_MAX: u64 = 8 * DRAIN_BYTES;
+const TAIL_BYTES_MAX: u64 = 4 * DRAIN_BYTES;
 /// Size of the tail above which opening a stream waits for the worker, bytes.
 const REPLAY_BYTES_MAX: u64 = 2 * DRAIN_BYTES;
 /// Idle time after which the tail is copied to a segment, nanoseconds.
@@ -122,7 +122,7 @@ pub(crate) struct StreamLog {
     /// Generation of new segments.
     generation: u32,
     tail: VecDeque<Option<Bytes>>,
-    large_batches: layout::LargeBatches,
+    whole_batches: layout::WholeBatches,
     tail_base: Seq,
     /// Bytes in the tail.
     uncopied: Uncopied,

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::checkpoint::{Checkpoint, SegmentEntry};
-use super::layout::LargeBatches;
+use super::layout::WholeBatches;
 use super::salvage::segments_in;
 use super::subjects::no_subjects;
 use super::verify::Verify;
@@ -101,7 +101,7 @@ impl StreamLog {
             segments: VecDeque::new(),
             generation: 0,
             tail: VecDeque::new(),
-            large_batches: LargeBatches::default(),
+            whole_batches: WholeBatches::default(),
             tail_base: Seq(1),
             uncopied,
             tail_placed: 0,

@@ -63,6 +63,7 @@ impl StreamLog {
     fn remove_from_tail(&mut self, seq: Seq, slot: usize, erase: bool) -> Option<Leaving> {
         let bytes = self.tail.get_mut(slot)?.take()?;
         self.uncopied.take(bytes.len() as u64);
+        self.whole_batches.forget(seq);
         let gone = RecordView::check(&bytes).map(|record| self.leaving(record));
         if slot < self.tail_placed
             && let Some(n) = self.segment_of(seq)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::layout::LargeBatches;
+use super::layout::WholeBatches;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
 use crate::segment::{Offsets, Segment};
@@ -56,7 +56,7 @@ impl StreamLog {
         }
         self.seal_last();
         self.tail.clear();
-        self.large_batches = LargeBatches::default();
+        self.whole_batches = WholeBatches::default();
         self.uncopied.clear();
         self.tail_placed = 0;
         self.tail_base = self.last().next();
@@ -79,7 +79,7 @@ impl StreamLog {
             self.detach_tail();
         }
         self.tail.truncate(keep);
-        self.large_batches.truncate(Seq(self.tail_base.0 + keep as u64));
+        self.whole_batches.truncate(Seq(self.tail_base.0 + keep as u64));
         self.state.last_seq = last;
         self.cut_segments(last);
         // Sequences will be reused, and a truncated segment has no index.

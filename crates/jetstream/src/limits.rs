@@ -20,6 +20,8 @@ pub const ENTRY_BYTES: usize = 128 * 1024;
 pub const LONG_MESSAGES_MIN: u64 = 20_000;
 /// Most entries in flight.
 pub const IN_FLIGHT_ENTRIES_MAX: usize = 64;
+/// Size of entries that wait for the disk or a quorum, above which publishers wait too, bytes.
+pub const UNAPPLIED_BYTES_MAX: usize = 6 * 1024 * 1024;
 
 /// Default window in which message ids are remembered, nanoseconds.
 pub const DUPLICATE_WINDOW_NS: i64 = 120_000_000_000;
@@ -54,6 +56,8 @@ pub const MULTI_LAST_MAX: usize = 1_024;
 /// Burst that a consumer with a rate limit may send before the limit holds, bytes: the largest payload by default.
 pub(crate) const RATE_BURST_BYTES: u64 = 1024 * 1024;
 
+// Messages go first, and must leave room in flight for commands.
+const _: () = assert!(UNAPPLIED_BYTES_MAX < IN_FLIGHT_ENTRIES_MAX * ENTRY_BYTES);
 // Clients may ask for the default window.
 const _: () = assert!(DUPLICATE_WINDOW_NS > WINDOW_NS_MIN);
 // The server allows as much as one stream may take.

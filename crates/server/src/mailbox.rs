@@ -21,6 +21,23 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
+    /// An open gate that closes beyond `limit` bytes.
+    pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            bytes: AtomicUsize::new(0),
+            limit,
+            opened: Notify::new(),
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Sets the bytes of a gate that belongs to no mailbox.
+    pub(crate) fn set(&self, bytes: usize) {
+        if self.bytes.swap(bytes, Ordering::Relaxed) > self.limit && bytes <= self.limit {
+            self.opened.notify_waiters();
+        }
+    }
+
     /// Whether producers should wait.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.limit && !self.closed.load(Ordering::Relaxed)
@@ -55,12 +72,7 @@ impl<P: Pile> Mailbox<P> {
         Self {
             pile: Mutex::new(P::default()),
             arrived: Notify::new(),
-            gate: Arc::new(Gate {
-                bytes: AtomicUsize::new(0),
-                limit,
-                opened: Notify::new(),
-                closed: AtomicBool::new(false),
-            }),
+            gate: Gate::new(limit),
         }
     }
 

@@ -6,6 +6,7 @@ use crate::disk::{DIRECT_BYTES, LENT_BYTES_MIN, direct_start};
 use crate::ids::{LogIndex, Seq};
 use crate::journal::BODY_AT;
 use crate::record::{self, NewRecord, RecordView};
+use crate::spare::{BUFFER_BYTES, Buffer};
 
 /// Records with consecutive sequences, ready for the journal.
 #[derive(Debug, Clone)]
@@ -78,7 +79,7 @@ const EXPECTED_SHARE: usize = 8;
 /// Collects records into a [`Batch`].
 #[derive(Debug, Default)]
 pub struct BatchBuilder {
-    body: Vec<u8>,
+    body: Buffer,
     /// Unused bytes before the first record, for alignment.
     lead: usize,
     base_seq: Seq,
@@ -97,10 +98,10 @@ impl BatchBuilder {
             self.base_seq,
             self.count
         );
-        if self.body.capacity() == 0 {
+        if self.body.bytes.capacity() == 0 {
             self.begin();
         }
-        if record::encode(record, &mut self.body).is_none() {
+        if record::encode(record, &mut self.body.bytes).is_none() {
             return false;
         }
         if self.count == 0 {
@@ -114,12 +115,15 @@ impl BatchBuilder {
     /// after the head of a frame at the start of a page.
     fn begin(&mut self) {
         if self.expected < LENT_BYTES_MIN {
-            self.body.reserve(self.expected);
+            self.body.bytes.reserve(self.expected);
             return;
         }
-        self.body.reserve(self.expected + DIRECT_BYTES);
-        self.lead = (direct_start(&self.body) + BODY_AT) % DIRECT_BYTES;
-        self.body.resize(self.lead, 0);
+        if self.expected + DIRECT_BYTES <= BUFFER_BYTES {
+            self.body = Buffer::reused();
+        }
+        self.body.bytes.reserve(self.expected + DIRECT_BYTES);
+        self.lead = (direct_start(&self.body.bytes) + BODY_AT) % DIRECT_BYTES;
+        self.body.bytes.resize(self.lead, 0);
     }
 
     /// Moves all records of `other`, which must follow directly, and leaves it empty.
@@ -137,12 +141,12 @@ impl BatchBuilder {
         if self.count == 0 {
             self.base_seq = other.base_seq;
         }
-        if self.body.capacity() == 0 {
+        if self.body.bytes.capacity() == 0 {
             self.begin();
         }
-        self.body.extend_from_slice(&other.body[other.lead..]);
+        self.body.bytes.extend_from_slice(&other.body.bytes[other.lead..]);
         self.count += std::mem::take(&mut other.count);
-        other.body.truncate(other.lead);
+        other.body.bytes.truncate(other.lead);
     }
 
     /// Number of records so far.
@@ -160,21 +164,25 @@ impl BatchBuilder {
     /// Bytes so far.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.body.len() - self.lead
+        self.body.bytes.len() - self.lead
     }
 
     /// Returns the batch and leaves the builder empty.
     pub fn finish(&mut self) -> Batch {
-        let mut body = std::mem::take(&mut self.body);
+        let mut buffer = std::mem::take(&mut self.body);
         let lead = std::mem::take(&mut self.lead);
         let before = self.expected - self.expected / EXPECTED_SHARE;
-        self.expected = (body.len() - lead).max(before);
+        self.expected = (buffer.bytes.len() - lead).max(before);
         // The batch stays in memory for a while, so unused capacity is freed.
-        if body.capacity() / 2 > body.len() {
-            body.shrink_to_fit();
-        }
+        let body = if buffer.bytes.capacity() / 2 > buffer.bytes.len() {
+            Bytes::copy_from_slice(&buffer.bytes[lead..])
+        } else if buffer.is_reused() {
+            Bytes::from_owner(buffer).slice(lead..)
+        } else {
+            Bytes::from(std::mem::take(&mut buffer.bytes)).slice(lead..)
+        };
         let batch = Batch {
-            body: Bytes::from(body).slice(lead..),
+            body,
             base_seq: self.base_seq,
             count: self.count,
             is_intact: true,

@@ -50,6 +50,7 @@ mod seal;
 #[doc(hidden)]
 pub mod seeded;
 mod segment;
+mod spare;
 mod store;
 mod strays;
 mod subjects;
@@ -69,6 +70,7 @@ pub use memory::MemoryUse;
 pub use record::{Message, NewRecord, RecordView, TTL_NEVER, flags};
 pub use seal::{Cipher, Encryption, Key};
 pub use segment::cursor::Passing;
+pub use spare::Buffer;
 pub use store::{Calls, Health, Store, StoreOptions, stream_folder};
 pub use strays::Stray;
 pub use subjects::SubjectState;

@@ -34,6 +34,19 @@ impl StreamGroup {
         self.batch.len() >= ENTRY_MESSAGES_MAX || self.batch.bytes() >= ENTRY_BYTES
     }
 
+    /// Memory of entries that are decided and not applied, with their reply subjects, bytes. Publishers should wait while it
+    /// exceeds [`UNAPPLIED_BYTES_MAX`](crate::limits::UNAPPLIED_BYTES_MAX).
+    #[must_use]
+    pub fn unapplied_bytes(&self) -> usize {
+        let flying = self.in_flight.iter().map(|(_, body, waits)| (body, waits));
+        let closed = self.closed.iter().map(|(body, waits)| (body, waits));
+        let size = |(body, waits): (&EntryBody, &Waits)| match body {
+            EntryBody::Messages(batch) => batch.body.len() + waits.replies.len(),
+            EntryBody::Command(bytes) => bytes.len() + waits.replies.len(),
+        };
+        self.batch.bytes() + self.open.replies.len() + flying.chain(closed).map(size).sum::<usize>()
+    }
+
     /// The next proposal to the log, if there is any.
     pub fn take_proposal(&mut self, now: Now) -> Option<Proposal> {
         if self.in_flight.len() >= IN_FLIGHT_ENTRIES_MAX || self.refusal.is_some() || self.is_following() {

@@ -26,6 +26,9 @@ impl StreamGroup {
     /// Takes a published message. Refusals are answered at once, everything else when it is durable. Returns the
     /// decision; messages of an atomic batch are decided together.
     pub fn publish(&mut self, now: Now, message: &Incoming<'_>, fx: &mut dyn Effects) -> Option<Verdict> {
+        if self.batch_is_full() {
+            self.close_batch();
+        }
         if self.batch.is_empty() {
             self.open.received_ns = fx.received_ns();
         }

@@ -1,9 +1,9 @@
-//! The inbox of a stream's task: copied messages in one buffer, and all items in order.
+//! The inbox of a stream's task: copied messages in a few buffers, and all items in order.
 
 use std::ops::Range;
 
 use bytes::Bytes;
-use natterjack_store::AppendError;
+use natterjack_store::{AppendError, Buffer};
 
 use super::stream_task::StreamTask;
 use crate::clock;
@@ -12,8 +12,10 @@ use crate::router::message::Routed;
 
 /// Least size of bodies that are shared instead of copied, bytes.
 const SHARE_BYTES_MIN: usize = 8 * 1024;
-/// Largest buffer kept between rounds, bytes.
-const ARENA_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Size of the inbox's own buffer, bytes. Further messages go to buffers that all streams share.
+const OWN_BYTES_MAX: usize = 64 * 1024;
+/// Most items for which room is kept between rounds.
+const ITEMS_KEPT_MAX: usize = 4096;
 
 /// Configured limit of queued messages, above which they are refused. Without one, publishers wait.
 #[derive(Debug, Clone, Copy)]
@@ -36,9 +38,11 @@ pub(super) struct Refused {
 /// A closure for the stream's task to run.
 pub(super) type Call = Box<dyn FnOnce(&mut StreamTask) + Send>;
 
-/// Location of a message in the buffer.
+/// Location of a message in the buffers.
 #[derive(Debug, Clone)]
 pub(super) struct BufferedMessage {
+    /// Number of its shared buffer; `None` for the inbox's own.
+    buffer: Option<u32>,
     subject: Range<usize>,
     reply: Option<Range<usize>>,
     body: Range<usize>,
@@ -85,7 +89,8 @@ impl std::fmt::Debug for Item {
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     pub(super) items: Vec<Item>,
-    arena: Vec<u8>,
+    own: Vec<u8>,
+    more: Vec<Buffer>,
     /// Number of published messages.
     messages: usize,
     /// Their size, bytes.
@@ -108,24 +113,35 @@ pub(super) fn weight(message: &Routed<'_>) -> usize {
 }
 
 impl Inbox {
-    fn put(&mut self, bytes: &[u8]) -> Range<usize> {
-        let start = self.arena.len();
-        self.arena.extend_from_slice(bytes);
-        start..self.arena.len()
+    /// A buffer with room for `bytes`, and its number.
+    fn room_for(&mut self, bytes: usize) -> (Option<u32>, &mut Vec<u8>) {
+        if self.own.len() + bytes <= OWN_BYTES_MAX {
+            return (None, &mut self.own);
+        }
+        let fits = |last: &Buffer| last.bytes.capacity() - last.bytes.len() >= bytes;
+        if !self.more.last().is_some_and(fits) {
+            self.more.push(Buffer::reused());
+        }
+        let last = self.more.len() - 1;
+        self.more[last].bytes.reserve_exact(bytes);
+        (u32::try_from(last).ok(), &mut self.more[last].bytes)
     }
 
-    /// Copies `message` into the buffer.
+    /// Copies `message` into a buffer.
     pub(super) fn keep(&mut self, message: &Routed<'_>) -> BufferedMessage {
         self.bytes += weight(message);
-        let subject = self.put(message.subject);
-        let reply = message.reply.filter(|r| !r.is_empty()).map(|r| self.put(r));
         let shared = message.shared.filter(|b| b.len() >= SHARE_BYTES_MIN).cloned();
-        let body = if shared.is_some() {
-            0..0
-        } else {
-            self.put(message.body)
+        let body = if shared.is_some() { &[] } else { message.body };
+        let reply = message.reply.filter(|r| !r.is_empty());
+        let (buffer, bytes) =
+            self.room_for(message.subject.len() + reply.map_or(0, <[u8]>::len) + body.len());
+        let mut put = |part: &[u8]| {
+            bytes.extend_from_slice(part);
+            bytes.len() - part.len()..bytes.len()
         };
+        let (subject, reply, body) = (put(message.subject), reply.map(&mut put), put(body));
         BufferedMessage {
+            buffer,
             subject,
             reply,
             body,
@@ -167,14 +183,15 @@ impl Inbox {
 
     /// A message that was kept.
     pub(super) fn message<'a>(&'a self, kept: &'a BufferedMessage) -> Routed<'a> {
+        let bytes = kept.buffer.map_or(&self.own, |n| &self.more[n as usize].bytes);
         Routed {
-            subject: &self.arena[kept.subject.clone()],
-            reply: kept.reply.clone().map(|r| &self.arena[r]),
+            subject: &bytes[kept.subject.clone()],
+            reply: kept.reply.clone().map(|r| &bytes[r]),
             headers_len: kept.headers_len,
             body: kept
                 .shared
                 .as_deref()
-                .unwrap_or_else(|| &self.arena[kept.body.clone()]),
+                .unwrap_or_else(|| &bytes[kept.body.clone()]),
             shared: kept.shared.as_ref(),
             ..Routed::default()
         }
@@ -184,10 +201,34 @@ impl Inbox {
     pub(super) fn clear(&mut self) {
         self.items.clear();
         (self.messages, self.message_bytes, self.bytes) = (0, 0, 0);
-        if self.arena.capacity() > ARENA_BYTES_MAX {
-            self.arena = Vec::new();
-        } else {
-            self.arena.clear();
+        self.own.clear();
+        self.more.clear();
+        self.items.shrink_to(ITEMS_KEPT_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_all_sizes_read_back() {
+        let mut inbox = Inbox::default();
+        let sizes = [0, 100, 5_000, 70_000, 400_000, 3].repeat(20);
+        let bodies: Vec<_> = (0u8..).zip(sizes).map(|(n, size)| vec![n; size]).collect();
+        let routed = |body| Routed {
+            subject: b"a.b",
+            reply: Some(b"r"),
+            body,
+            ..Routed::default()
+        };
+        let kept: Vec<_> = bodies.iter().map(|body| inbox.keep(&routed(body))).collect();
+        for (kept, body) in kept.iter().zip(&bodies) {
+            let read = inbox.message(kept);
+            assert_eq!((read.subject, read.reply), (&b"a.b"[..], Some(&b"r"[..])));
+            assert!(read.body == body);
         }
+        inbox.clear();
+        assert!(inbox.more.is_empty() && inbox.own.capacity() <= 2 * OWN_BYTES_MAX);
     }
 }

@@ -37,6 +37,8 @@ pub(super) fn publish(stream: &Stream, message: &Routed<'_>, lane: &mut Lane) {
     });
     if full {
         lane.wait_at(&stream.inbox.gate);
+    } else if stream.unapplied.is_full() {
+        lane.wait_at(&stream.unapplied);
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use natterjack_jetstream::SeenConsumer;
 use natterjack_jetstream::consumer::{Consumers, Reason};
+use natterjack_jetstream::limits::UNAPPLIED_BYTES_MAX;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
@@ -20,11 +21,11 @@ use super::inbox::{Call, Inbox, Item, Room};
 use super::stream_task::StreamTask;
 use crate::account::Watcher;
 use crate::clock;
-use crate::mailbox::Mailbox;
+use crate::mailbox::{Gate, Mailbox};
 use crate::router::sub::Sub;
 
 /// Size of the inbox above which publishers wait, bytes.
-const INBOX_BYTES: usize = 16 * 1024 * 1024;
+const INBOX_BYTES: usize = 4 * 1024 * 1024;
 
 /// A consumer as other tasks see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +54,8 @@ pub(crate) struct Stream {
     /// Whether other servers serve some of its consumers.
     pub(super) has_away: AtomicBool,
     pub(super) inbox: Mailbox<Inbox>,
+    /// Has publishers wait while many messages wait for the disk or a quorum.
+    pub(super) unapplied: Arc<Gate>,
     pub(super) room: Room,
     pub(super) subs: Mutex<Vec<Arc<Sub>>>,
     /// State after the task's last round.
@@ -100,6 +103,7 @@ impl Stream {
             consumers: RwLock::default(),
             has_away: AtomicBool::new(false),
             inbox: Mailbox::new(INBOX_BYTES),
+            unapplied: Gate::new(UNAPPLIED_BYTES_MAX),
             room,
             subs: Mutex::default(),
             state: Mutex::default(),

@@ -153,6 +153,7 @@ impl StreamTask {
             let _either = timeout(wait, self.stream.inbox.arrived()).await;
         }
         self.stream.inbox.close();
+        self.stream.unapplied.set(0);
         // A change of role may have subscribed again since the request to end.
         super::services::silence(&self.stream, &self.wire.lane.account);
         let Self {
@@ -187,7 +188,8 @@ impl StreamTask {
         if !inbox.items.is_empty() {
             self.stir();
         }
-        for item in std::mem::take(&mut inbox.items) {
+        let mut items = std::mem::take(&mut inbox.items);
+        for item in items.drain(..) {
             match item {
                 // The leader gets the message as well.
                 Item::Publish(_) | Item::Refused(_) if self.follows => {}
@@ -204,7 +206,9 @@ impl StreamTask {
                 Item::Call(call) => call(self),
             }
         }
+        inbox.items = items;
         inbox.clear();
+        self.stream.unapplied.set(self.group.unapplied_bytes());
         self.stream.inbox.settle(bytes);
         if self.deadline_ns(now).is_some_and(|at| at <= now.mono_ns) {
             self.group.on_tick(now, &mut self.wire);
@@ -215,6 +219,8 @@ impl StreamTask {
         // If the upkeep below ends an overload, no event would follow to have the waiting proposals written.
         let is_held_back = self.group.store().is_behind();
         self.pump(now);
+        // The log may have refused proposals.
+        self.stream.unapplied.set(self.group.unapplied_bytes());
         if published > 0 {
             self.stream.published.fetch_add(published, Ordering::Relaxed);
         }

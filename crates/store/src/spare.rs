@@ -1,0 +1,113 @@
+//! Reuses buffers for messages on their way to the disk. An allocator keeps freed memory for each thread and for a while;
+//! streams move between threads, so it would hold several times the memory that is in use.
+
+use parking_lot::Mutex;
+
+/// Capacity of a buffer, bytes: a full entry of a stream, one more message of some KiB, and room for alignment.
+pub(crate) const BUFFER_BYTES: usize = 160 * 1024;
+/// Most buffers that wait for reuse.
+const SPARES_MAX: usize = 64;
+
+/// Buffers of the process.
+static SPARES: Spares = Spares::new();
+
+#[derive(Debug)]
+struct State {
+    free: Vec<Vec<u8>>,
+    /// Number of buffers in use.
+    taken: usize,
+}
+
+/// Free buffers, kept for as long as another is in use.
+#[derive(Debug)]
+struct Spares(Mutex<State>);
+
+impl Spares {
+    const fn new() -> Self {
+        Self(Mutex::new(State {
+            free: Vec::new(),
+            taken: 0,
+        }))
+    }
+
+    fn take(&'static self) -> Buffer {
+        let mut state = self.0.lock();
+        state.taken += 1;
+        let free = state.free.pop();
+        drop(state);
+        Buffer {
+            bytes: free.unwrap_or_else(|| Vec::with_capacity(BUFFER_BYTES)),
+            home: Some(self),
+        }
+    }
+
+    fn put_back(&self, mut bytes: Vec<u8>) {
+        let mut state = self.0.lock();
+        state.taken -= 1;
+        if state.taken == 0 {
+            let free = std::mem::take(&mut state.free);
+            drop(state);
+            drop(free);
+        } else if bytes.capacity() == BUFFER_BYTES && state.free.len() < SPARES_MAX {
+            bytes.clear();
+            state.free.push(bytes);
+        }
+    }
+}
+
+/// Bytes whose memory may be reused. The default is empty, and is not reused.
+#[derive(Debug, Default)]
+pub struct Buffer {
+    /// The content.
+    pub bytes: Vec<u8>,
+    home: Option<&'static Spares>,
+}
+
+impl Buffer {
+    /// An empty buffer of 160 KiB, which is reused after it is dropped unless its capacity has changed.
+    #[must_use]
+    pub fn reused() -> Self {
+        SPARES.take()
+    }
+
+    pub(crate) const fn is_reused(&self) -> bool {
+        self.home.is_some()
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        if let Some(home) = self.home {
+            home.put_back(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffers_are_kept_up_to_a_limit_while_one_is_in_use() {
+        static OWN: Spares = Spares::new();
+        let (first, mut second) = (OWN.take(), OWN.take());
+        second.bytes.push(1);
+        let address = second.bytes.as_ptr();
+        drop(second);
+        let mut again = OWN.take();
+        assert_eq!((again.bytes.as_ptr(), again.bytes.len()), (address, 0));
+        again.bytes.reserve(2 * BUFFER_BYTES);
+        drop(again);
+        assert_eq!(OWN.0.lock().free.len(), 0, "one that grew is not kept");
+        drop((0..2 * SPARES_MAX).map(|_| OWN.take()).collect::<Vec<_>>());
+        assert_eq!(OWN.0.lock().free.len(), SPARES_MAX);
+        drop(first);
+        assert_eq!(OWN.0.lock().free.len(), 0);
+    }
+}

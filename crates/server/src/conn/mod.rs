@@ -19,6 +19,7 @@ mod publish;
 mod read;
 mod refresh;
 mod session;
+mod spare;
 mod subscribe;
 mod task;
 mod token;

@@ -11,17 +11,17 @@ use bytes::{Buf, BytesMut};
 use natterjack_proto::Step;
 use natterjack_proto::proxy_protocol::{self, Header};
 
-use super::CloseReason;
 use super::io::count_copy;
 use super::task::Task;
 use super::write::SHARE_BYTES_MIN;
+use super::{CloseReason, spare};
 use crate::clock;
 
 /// One read asks the kernel for this much at most.
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// Initial and largest read size for messages that are too large to copy. It doubles whenever a read fills the buffer, so
 /// that a busy connection needs few calls and a quiet one little memory.
-pub(super) const LARGE_READ_BYTES: std::ops::RangeInclusive<usize> = 128 * 1024..=512 * 1024;
+pub(super) const LARGE_READ_BYTES: std::ops::RangeInclusive<usize> = 128 * 1024..=spare::BYTES;
 
 /// Deliveries after which the task yields before its next operation.
 pub(super) const DELIVERIES_MAX: u64 = 32 * 1024;
@@ -87,13 +87,30 @@ impl Task {
     /// A waiting connection holds no memory for its next operation.
     fn rest(&mut self) {
         if self.carry.is_empty() {
-            self.carry = BytesMut::new();
+            spare::give(std::mem::take(&mut self.carry));
+        }
+    }
+
+    /// Makes room for a large read, in the same buffer if no message shares it. `reserve` would double that buffer.
+    fn make_room(&mut self) {
+        let kept = self.carry.len();
+        let room = self.large_read.saturating_sub(kept);
+        let room = room.max(self.missing).max(READ_BYTES_MAX / 2);
+        if !self.carry.try_reclaim(room) {
+            let is_busy = self.large_read > *LARGE_READ_BYTES.start();
+            let mut larger = if is_busy && kept + room <= spare::BYTES {
+                spare::take()
+            } else {
+                BytesMut::with_capacity(kept + room)
+            };
+            larger.extend_from_slice(&self.carry);
+            self.carry = larger;
         }
     }
 
     fn read_more(&mut self) -> io::Result<(usize, usize)> {
         if self.carry.capacity() - self.carry.len() < self.missing.max(READ_BYTES_MAX / 2) {
-            self.carry.reserve(self.missing.max(self.large_read));
+            self.make_room();
         }
         let room = self.carry.capacity() - self.carry.len();
         let n = self.session.conn.io.try_read_buf(&mut self.carry)?;
@@ -157,7 +174,7 @@ impl Task {
                     if bytes.len() + self.missing >= SHARE_BYTES_MIN {
                         self.large = true;
                         self.carry
-                            .reserve(bytes.len() + self.missing.max(self.large_read));
+                            .reserve(self.large_read.max(bytes.len() + self.missing));
                     }
                     self.carry.extend_from_slice(bytes);
                     count_copy(bytes.len());

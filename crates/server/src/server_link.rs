@@ -1,5 +1,6 @@
 //! A connection to another server: socket, parser and keepalive, for routes and leaf nodes alike. Does not act on operations.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -496,6 +497,11 @@ pub(crate) fn say(conn: &Conn, bytes: &[u8]) {
     }
 }
 
+thread_local! {
+    /// Buffer for the line before a message.
+    static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
 /// Queues `message` for those who listen on `to` behind `conn`, and for one member of each of `queues`, whose names are each
 /// followed by a blank. Gives whether the caller must flush, and whether producers should wait.
 pub(crate) fn pass_on(
@@ -505,7 +511,8 @@ pub(crate) fn pass_on(
     queues: &[u8],
     message: &Routed<'_>,
 ) -> (Queued, bool) {
-    let mut head = Vec::with_capacity(to.len() + queues.len() + 96);
+    let mut head = HEAD.take();
+    head.clear();
     // A consumer delivers messages to one subject that were stored under another: the reply carries both.
     let reply = message.far_reply.or(message.reply);
     let packed = reply
@@ -514,14 +521,16 @@ pub(crate) fn pass_on(
     let reply = packed.as_deref().or(reply).filter(|reply| !reply.is_empty());
     let headers = (message.headers_len > 0).then_some(message.headers_len);
     route::message_head(&mut head, sender, to, reply, queues, headers, message.body.len());
-    conn.outbound.queue_message(&Parts {
+    let queued = conn.outbound.queue_message(&Parts {
         head: &head,
         sid: b"",
         tail: b"",
         body: message.body,
         end: LINE_END,
         shared: message.shared,
-    })
+    });
+    HEAD.set(head);
+    queued
 }
 
 /// A message of another server as the router takes it: with the subject that receivers see.

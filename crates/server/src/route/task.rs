@@ -153,7 +153,7 @@ impl Speaker for Task {
             }
             RouteOp::Sub(interest) => self.registered().map(|route| self.on_interest(&route, interest)),
             RouteOp::Unsub(interest) => self.registered().map(|_| self.on_interest_gone(interest)),
-            RouteOp::Message(message) => self.registered().map(|_| self.on_message(message, shared)),
+            RouteOp::Message(message) => self.on_message(message, shared),
             _ => Ok(()),
         }
     }
@@ -228,17 +228,21 @@ impl Task {
         }
     }
 
-    fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) {
-        let slot = self.route.as_ref().map(|route| &route.slot);
+    fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
+        let Some(route) = &self.route else {
+            return self.registered().map(drop);
+        };
+        let slot = Some(&route.slot);
         let (server, conn) = (&self.server, &self.link.conn);
         let find = || remote::account(server, conn, account_name(slot, message.account), message.subject);
         let Some(lane) = self.lanes.of(server, message.account, find) else {
-            return;
+            return Ok(());
         };
         let via = Via::Route {
             origin: message.origin,
         };
         lane.take(message, shared, via);
+        Ok(())
     }
 
     /// Unregisters the route.

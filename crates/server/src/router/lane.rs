@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::transform::Mapping;
 
+use super::RemoteReceiver;
 use super::sub::SubRef;
 use super::trace::Trace;
 use crate::account::Account;
@@ -66,6 +67,7 @@ pub(crate) struct Lane {
     pub(super) found: MatchSet<SubRef>,
     pub(super) head: Vec<u8>,
     pub(super) tail: Vec<u8>,
+    pub(super) onward: Vec<RemoteReceiver>,
     /// Delivered to clients.
     pub(crate) sent: Count,
     /// Received from clients.
@@ -105,6 +107,7 @@ impl Lane {
             found: MatchSet::default(),
             head: Vec::new(),
             tail: Vec::new(),
+            onward: Vec::new(),
             sent: Count::default(),
             received: Count::default(),
             random: rand::random::<u64>() | 1,

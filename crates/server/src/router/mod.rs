@@ -65,7 +65,7 @@ impl Peer {
 
 /// Another server that gets a message, once for all matching subscriptions.
 #[derive(Debug)]
-struct RemoteReceiver {
+pub(super) struct RemoteReceiver {
     peer: Peer,
     /// Queue groups that it serves, each followed by a blank.
     queues: Vec<u8>,
@@ -154,6 +154,7 @@ impl Lane {
         let mut encoded = Encoded {
             head: std::mem::take(&mut self.head),
             tail: std::mem::take(&mut self.tail),
+            onward: std::mem::take(&mut self.onward),
             ..Encoded::default()
         };
         let mut taken = false;
@@ -168,9 +169,12 @@ impl Lane {
                 taken |= self.hand_to_queue(queue, message, to, &mut encoded);
             }
         }
-        for onward in &encoded.onward {
-            self.pass_on(to, &onward.peer, &onward.queues, message);
+        if !encoded.onward.is_empty() {
+            for onward in encoded.onward.drain(..) {
+                self.pass_on(to, &onward.peer, &onward.queues, message);
+            }
         }
+        self.onward = encoded.onward;
         self.head = encoded.head;
         self.tail = encoded.tail;
         taken

@@ -5,7 +5,10 @@ use super::{Decoding, GoFields, GoJson, Json};
 /// Appends `text` as a JSON string; `<`, `>`, `&` and line separators are escaped as Go does by default.
 pub fn text(out: &mut Vec<u8>, text: &str) {
     out.push(b'"');
-    for c in text.chars() {
+    let is_plain = |b: &u8| matches!(b, b' '..=b'~') && !b"\"\\<>&".contains(b);
+    let (plain, rest) = text.split_at(text.bytes().take_while(is_plain).count());
+    out.extend_from_slice(plain.as_bytes());
+    for c in rest.chars() {
         match c {
             '"' => out.extend_from_slice(b"\\\""),
             '\\' => out.extend_from_slice(b"\\\\"),

@@ -102,6 +102,14 @@ impl Server {
         !self.others.is_empty()
     }
 
+    /// Address of the server of its cluster that is called `name`.
+    #[must_use]
+    pub fn address_of(&self, name: &str) -> Option<SocketAddr> {
+        let number = name.strip_prefix('n')?.parse().ok()?;
+        let mut all = std::iter::once(self).chain(&self.others);
+        all.nth(number).map(|server| server.address)
+    }
+
     fn spawn(program: PathBuf, arguments: Vec<String>, directory: Arc<tempfile::TempDir>) -> Result<Self> {
         let child = Command::new(&program)
             .args(&arguments)

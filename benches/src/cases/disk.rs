@@ -1,11 +1,14 @@
 //! The disk without a server: the least that an acknowledged message can cost.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt as _;
 use std::time::Instant;
 
 use anyhow::Result;
 
+use super::core::join;
 use super::{Clock, Load};
 use crate::meter::{Meter, Sample};
 use crate::server::Server;
@@ -13,20 +16,58 @@ use crate::server::Server;
 /// Size of the file. It is filled beforehand, so that no sync has to record a new length.
 const FILE_BYTES: usize = 16 << 20;
 
-/// Writes `size` bytes and syncs them, again and again, on the file system of the servers' stores.
-pub(super) fn synced_writes(server: &Server, load: &Load, size: usize) -> Result<Sample> {
+fn filled_file() -> Result<File> {
     let mut file = tempfile::tempfile()?;
     for _ in 0..FILE_BYTES / 4096 {
         file.write_all(&[0; 4096])?;
     }
     file.sync_all()?;
+    Ok(file)
+}
+
+/// Writes and syncs `bytes` behind `count` earlier ones.
+fn store(file: &File, bytes: &[u8], count: usize) -> io::Result<()> {
+    file.write_all_at(bytes, (count * bytes.len() % FILE_BYTES) as u64)?;
+    file.sync_data()
+}
+
+/// Writes `size` bytes and syncs them, again and again, on the file system of the servers' stores.
+pub(super) fn synced_writes(server: &Server, load: &Load, size: usize) -> Result<Sample> {
+    let file = filled_file()?;
     let (bytes, mut waits) = (vec![b'x'; size], Vec::new());
     let (meter, clock) = (Meter::start(server), Clock::new(load));
     while !clock.is_over() {
         let since = Instant::now();
-        file.write_all_at(&bytes, (waits.len() * size % FILE_BYTES) as u64)?;
-        file.sync_data()?;
+        store(&file, &bytes, waits.len())?;
         waits.push(since.elapsed());
     }
     Ok(meter.stop(waits.len() as u64).with_waits(waits))
+}
+
+/// The same behind a socket: a thread that only reads, writes, syncs and answers. No server can acknowledge sooner.
+pub(super) fn synced_echoes(server: &Server, load: &Load, size: usize) -> Result<Sample> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (mut socket, file) = (listener.accept()?.0, filled_file()?);
+    client.set_nodelay(true)?;
+    socket.set_nodelay(true)?;
+    let echo = std::thread::spawn(move || {
+        let (mut bytes, mut count) = (vec![0; size], 0);
+        while socket.read_exact(&mut bytes).is_ok() {
+            store(&file, &bytes, count)?;
+            socket.write_all(b"+")?;
+            count += 1;
+        }
+        Ok(count as u64)
+    });
+    let (bytes, mut waits) = (vec![b'x'; size], Vec::new());
+    let (meter, clock) = (Meter::start(server), Clock::new(load));
+    while !clock.is_over() {
+        let since = Instant::now();
+        client.write_all(&bytes)?;
+        client.read_exact(&mut [0])?;
+        waits.push(since.elapsed());
+    }
+    drop(client);
+    Ok(meter.stop(join(echo)?).with_waits(waits))
 }

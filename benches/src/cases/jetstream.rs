@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 use super::core::join;
-use super::{Clock, FILE, Load};
+use super::{COPIES, Clock, FILE, Load};
 use crate::meter::{Meter, Sample};
 use crate::server::Server;
 use crate::wire::Wire;
@@ -115,7 +115,35 @@ fn publish_to(inbox: &str, size: usize) -> Vec<u8> {
 
 /// Publishes to a stream with `kind` in its configuration, `depth` unacknowledged at a time.
 pub(super) fn publish(server: &Server, load: &Load, kind: &str, depth: usize, size: usize) -> Result<Sample> {
-    let mut wire = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{kind},{LIMITED}"))?;
+    let wire = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{kind},{LIMITED}"))?;
+    publish_on(wire, server, load, depth, size)
+}
+
+/// The same to a stream with three replicas, through the server at `pointer` in the stream's info.
+pub(super) fn publish_at(
+    server: &Server,
+    load: &Load,
+    pointer: &str,
+    depth: usize,
+    size: usize,
+) -> Result<Sample> {
+    let mut asker = with_stream(server, &format!("\"subjects\":[\"bench.>\"],{COPIES},{LIMITED}"))?;
+    let info = stream_info(&mut asker)?;
+    let name = info.pointer(pointer).and_then(serde_json::Value::as_str);
+    let address = name.and_then(|name| server.address_of(name));
+    let mut wire = Wire::connect(address.with_context(|| format!("no {pointer} in {info}"))?)?;
+    wire.send(b"SUB inbox.ack 1\r\n")?;
+    asker.send(b"UNSUB 1\r\n")?;
+    asker.sync()?;
+    publish_on(wire, server, load, depth, size)
+}
+
+fn stream_info(wire: &mut Wire) -> Result<serde_json::Value> {
+    wire.send(b"PUB $JS.API.STREAM.INFO.BENCH inbox.api 0\r\n\r\n")?;
+    wire.message(|_, body| serde_json::from_slice(body).unwrap_or_default())
+}
+
+fn publish_on(mut wire: Wire, server: &Server, load: &Load, depth: usize, size: usize) -> Result<Sample> {
     let one = publish_to("inbox.ack", size);
     let mut waits = Vec::new();
     let meter = Meter::start(server);
@@ -259,12 +287,10 @@ pub(super) fn reopen(server: &Server, load: &Load, subjects: usize) -> Result<Sa
     let meter = Meter::of_whole_life(&again, since);
     let mut wire = Wire::connect(again.address)?;
     wire.send(b"SUB inbox.> 1\r\n")?;
-    wire.send(b"PUB $JS.API.STREAM.INFO.BENCH inbox.api 0\r\n\r\n")?;
-    let found = wire.message(|_, body| {
-        let info: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
-        info.pointer("/state/messages")
-            .and_then(serde_json::Value::as_u64)
-    })?;
+    let info = stream_info(&mut wire)?;
+    let found = info
+        .pointer("/state/messages")
+        .and_then(serde_json::Value::as_u64);
     let sample = meter.stop(filled);
     if found != Some(filled) {
         bail!("{found:?} of {filled} messages are there again");

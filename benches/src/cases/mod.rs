@@ -167,6 +167,7 @@ pub const CASES: &[Case] = &[
     }),
     core("disk/1x128", |s, l| disk::synced_writes(s, l, 128)),
     core("disk/1x4k", |s, l| disk::synced_writes(s, l, 4096)),
+    core("disk/echo/1x128", |s, l| disk::synced_echoes(s, l, 128)),
     jetstream("js_file/default/1x128", |s, l| {
         jetstream::publish(s, l, FILE, 1, 128)
     }),
@@ -190,6 +191,12 @@ pub const CASES: &[Case] = &[
     }),
     replicated("js_r3/1x128", |s, l| jetstream::publish(s, l, COPIES, 1, 128)),
     replicated("js_r3/256x128", |s, l| jetstream::publish(s, l, COPIES, 256, 128)),
+    replicated("js_r3/at_leader/256x128", |s, l| {
+        jetstream::publish_at(s, l, "/cluster/leader", 256, 128)
+    }),
+    replicated("js_r3/at_follower/256x128", |s, l| {
+        jetstream::publish_at(s, l, "/cluster/replicas/0/name", 256, 128)
+    }),
     replicated("js_r3/256x4k", |s, l| jetstream::publish(s, l, COPIES, 256, 4096)),
     replicated("js_r3/pull/ack", |s, _| jetstream::pull(s, COPIES, true)),
     jetstream("js_pull/ack", |s, _| jetstream::pull(s, FILE, true)),

@@ -226,6 +226,45 @@ fn a_damaged_file_costs_no_message_that_is_elsewhere() {
 }
 
 #[test]
+fn a_short_segment_is_reported_only_while_messages_are_missing() {
+    for is_replaced in [false, true] {
+        let folder = killed();
+        let first = &files(folder.path(), &[".dat"])[0];
+        damage(first, Fate::Cut);
+        let store = open(folder.path()).unwrap();
+        let (mut group, mut log) = store.open_stream(STREAM, &stream_options()).unwrap();
+        group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
+        let reports = store.damage(0);
+        assert!(
+            reports.iter().any(|r| r.contains("bytes are there")),
+            "{reports:?}"
+        );
+        let lost = log.lost(usize::MAX);
+        commit(&group, EntryBody::Command(b"mend".as_slice().into())).unwrap();
+        let mut left = MESSAGES;
+        if is_replaced {
+            log.truncate(lost[0].previous());
+            append(&group, log.as_mut(), lost[0].0, MESSAGES + 1);
+        } else {
+            for seq in lost {
+                assert!(log.remove(seq, false, &mut Unheard));
+                left -= 1;
+            }
+        }
+        log.checkpoint(group.last_index(), b"owner".as_slice().into());
+        store.flush();
+        store.shutdown();
+        drop((group, log, store));
+        assert!(first.exists(), "the short file is still in use");
+        assert_eq!(
+            look(folder.path()).unwrap(),
+            (left, 0, Health::Ok),
+            "{is_replaced}"
+        );
+    }
+}
+
+#[test]
 fn a_stream_is_read_from_its_folder_alone() {
     let whole = killed();
     for gone in [&["journal"][..], &["journal", "CHECKPOINT"]] {

@@ -333,41 +333,37 @@ impl StreamLog {
         }
         let [data_path, index_path] = segment.paths(&self.dir);
         let disk = self.context.disk.as_ref();
-        match disk.open_existing(&data_path) {
+        let is_there = match disk.open_existing(&data_path) {
             Ok(file) => {
                 let len = usize::try_from(file.len()?).unwrap_or(0);
                 let content = self.context.pool.content(&data_path, file.as_ref(), len)?;
                 segment.data =
                     Data::open(&self.context.pool, &data_path, entry.id(), content)?.up_to(entry.len);
-                let there = segment.data.end();
-                if there < entry.len && segment.live() > 0 {
-                    self.context.damage.note(format!(
-                        "{}: {} of {} bytes are there",
-                        data_path.display(),
-                        there,
-                        entry.len
-                    ));
-                }
+                true
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if segment.live() > 0 {
-                    self.context
-                        .damage
-                        .note(format!("{}: the file is missing", data_path.display()));
-                }
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => false,
             Err(error) => return Err(error),
-        }
+        };
         if entry.sealed
             && let Some(index) = self.open_index(&index_path, entry)
         {
             segment.offsets = Offsets::Index;
             segment.index = Some(Arc::new(index));
-            return Ok(segment);
+        } else {
+            let mut offsets = write::scan(&segment.data, entry.base, entry.len);
+            offsets.resize(segment.slots, HOLE);
+            segment.offsets = Offsets::Ram(Arc::new(offsets));
         }
-        let mut offsets = write::scan(&segment.data, entry.base, entry.len);
-        offsets.resize(segment.slots, HOLE);
-        segment.offsets = Offsets::Ram(Arc::new(offsets));
+        if segment.lacks_end() {
+            let text = if is_there {
+                format!("{} of {} bytes are there", segment.data.end(), entry.len)
+            } else {
+                "the file is missing".to_owned()
+            };
+            self.context
+                .damage
+                .note(format!("{}: {text}", data_path.display()));
+        }
         Ok(segment)
     }
 

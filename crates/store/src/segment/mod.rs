@@ -166,6 +166,14 @@ impl Segment {
         self.slots - self.deleted.len()
     }
 
+    /// Whether its data ends before its last live message does. A file that was cut short keeps its `len` after the
+    /// lost messages are deleted or replaced, so the length alone does not tell.
+    pub(crate) fn lacks_end(&self) -> bool {
+        let last = self.slots.checked_sub(1);
+        let last = last.and_then(|slot| self.deleted.previous_absent(slot));
+        self.data.end() < self.len && last.is_some_and(|slot| self.view(slot).is_none())
+    }
+
     pub(crate) fn offset(&self, slot: usize) -> Option<usize> {
         let offset = match (&self.offsets, &self.index) {
             (Offsets::Ram(offsets), _) => *offsets.get(slot)?,

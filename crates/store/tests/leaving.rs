@@ -5,13 +5,14 @@
     reason = "a test ends where something is not as it should be"
 )]
 
+use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
 use natterjack_store::disk::sim::SimDisk;
 use natterjack_store::{
-    BatchBuilder, Committed, EntryBody, GroupId, Log, LogIndex, MsgStore, NewRecord, Seq, Storage, Store,
-    StoreOptions, StreamOptions, Unheard, accounted,
+    BatchBuilder, Committed, Disk as _, EntryBody, GroupId, Log, LogIndex, MsgStore, NewRecord, Seq, Storage,
+    Store, StoreOptions, StreamOptions, Unheard, accounted,
 };
 
 use crate::commit::commit;
@@ -141,4 +142,34 @@ fn a_replica_counts_right_again_once_damage_is_replaced() {
         assert_eq!(state.num_subjects, have.min(7));
         store.shutdown();
     }
+}
+
+#[test]
+fn counts_are_right_after_a_short_segment_is_truncated() {
+    let disk = SimDisk::default();
+    let store = open(&disk);
+    let (group, mut log) = store.create_stream(STREAM, &options()).unwrap();
+    append(&group, log.as_mut());
+    log.checkpoint(group.last_index(), b"".as_slice().into());
+    store.flush();
+    log.upkeep(1 << 40);
+    store.shutdown();
+    drop((group, log));
+    let mut segments = disk.files();
+    segments.retain(|(path, _)| path.extension().is_some_and(|e| e == "dat"));
+    segments.sort_unstable();
+    let (path, len) = &segments[segments.len() / 2];
+    let content = disk.content(path).unwrap();
+    disk.remove(path).unwrap();
+    let half = &mut [IoSlice::new(&content[..len / 2])];
+    disk.open(path).unwrap().write_at(half, 0).unwrap();
+    let store = open(&disk);
+    let (_group, mut log) = store.open_stream(STREAM, &options()).unwrap();
+    let have = log.lost(1)[0].previous();
+    assert!(have > Seq(0), "an empty stream would show nothing");
+    log.truncate(have);
+    assert_eq!(log.state().bytes, bytes_before(have.0 + 1));
+    let subjects = (0..7).filter_map(|n| log.subject_state(format!("s.{n}").as_bytes()));
+    assert_eq!(subjects.map(|subject| subject.count).sum::<u64>(), have.0);
+    store.shutdown();
 }

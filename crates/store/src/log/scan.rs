@@ -225,7 +225,7 @@ impl StreamLog {
         !self.lost.lock().is_empty()
     }
 
-    fn is_lost(&self, seq: Seq) -> bool {
+    pub(super) fn is_lost(&self, seq: Seq) -> bool {
         self.lost.lock().contains_key(&seq)
     }
 

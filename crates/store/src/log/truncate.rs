@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::layout::WholeBatches;
 use super::{Storage, StreamLog};
 use crate::ids::Seq;
+use crate::seeded;
 use crate::segment::{Offsets, Segment};
 use crate::traits::Unheard;
 use natterjack_subject::FilterSet;
@@ -68,6 +69,8 @@ impl StreamLog {
             return;
         }
         while let Some(seq) = self.previous_live(self.last()).filter(|s| *s > last) {
+            // Rebuilt counts leave damaged messages out, yet a removal subtracts those that a segment's index describes.
+            self.is_miscounted |= self.is_lost(seq) && !seeded::has("damage-uncounted");
             self.apply_remove(seq, false, &mut Unheard);
         }
         if last.next() < self.tail_base {
@@ -102,7 +105,7 @@ impl StreamLog {
         self.changed();
     }
 
-    /// Recounts bytes and subjects, because damaged messages of unknown size were removed.
+    /// Recounts bytes and subjects, because damaged messages were removed.
     fn count_again(&mut self) {
         let (all, mut from, mut bytes) = (FilterSet::all(), self.state.first_seq, 0);
         while let Some(message) = self.find_next(&all, from) {

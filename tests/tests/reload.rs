@@ -1,9 +1,10 @@
 //! Effects of a changed configuration on connected clients. Never tests which options may change; that is decided in
 //! `natterjack-config`.
 
-use natterjack_tests::{Outcome, RawConnection, Server, eventually, run};
+use natterjack_tests::{Options, Outcome, RawConnection, Server, eventually, free_ports, is_original, run};
 use rustix::process::Signal;
 use std::time::Duration;
+use tokio::net::TcpStream;
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -147,6 +148,50 @@ fn options_that_need_a_restart_change_nothing() -> Outcome {
         })
         .await?;
         assert_eq!(server.client().await?.server_info().max_payload, 1_000);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_route_handshake_does_not_outlast_a_reload_of_its_settings() -> Outcome {
+    run(async {
+        if is_original().await? {
+            return Ok(());
+        }
+        let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
+        let config = |pool: u8, password: &str| {
+            format!(
+                "cluster {{ name: C, listen: \"{address}\", pool_size: {pool}\n\
+                 authorization {{ user: u, password: {password}, timeout: 30 }} }}"
+            )
+        };
+        let login = |password: &str| {
+            format!(
+                "CONNECT {{\"name\":\"X\",\"cluster\":\"C\",\"user\":\"u\",\"pass\":\"{password}\"}}\r\nPING\r\n"
+            )
+        };
+        let rest =
+            b"INFO {\"server_id\":\"X\",\"server_name\":\"x\",\"cluster\":\"C\",\"route_pool_size\":1}\r\n";
+        let options = Options {
+            config: Some(config(3, "old")),
+            bare: true,
+            ..Options::default()
+        };
+        let mut server = Server::launch(options).await?;
+        // The pool changes, then the login, then nothing.
+        for (before, after, is_kept) in [("old", "old", false), ("old", "new", false), ("new", "new", true)] {
+            let (mut route, _) = RawConnection::greeted(TcpStream::connect(&address).await?).await?;
+            route.send(login(before).as_bytes()).await?;
+            while route.line().await? != "PONG" {}
+            server.reload(&config(2, after)).await?;
+            route.send(&[rest.as_slice(), b"PING\r\n"].concat()).await?;
+            if is_kept {
+                while route.line().await? != "PONG" {}
+            } else {
+                let said = route.until_closed().await?;
+                assert!(!said.contains("PONG"), "{before} to {after}: {said}");
+            }
+        }
         Ok(())
     })
 }

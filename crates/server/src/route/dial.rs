@@ -11,10 +11,10 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::Cluster;
 use super::link::Route;
 use super::members::Slot;
 use super::task::{self, Origin, Reached};
+use super::{Begun, Cluster};
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::listen::{Incoming, Listener};
@@ -67,29 +67,19 @@ async fn admit(
     address: SocketAddr,
     counted: unauthenticated::Slot,
 ) {
-    let pool_size = cluster.pool_size();
+    let begun = cluster.begin_handshake();
     let mut info = Vec::new();
     if cluster.tls.load().is_none() {
         cluster
-            .info(&server, stream.local_addr().ok(), pool_size)
+            .info(&server, stream.local_addr().ok(), begun.pool_size)
             .encode(&mut info);
     }
     let at_ns = clock::mono();
     let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
     if let Some(stream) = shared_port::sort(&server, stream, address, &info, limit).await {
         let counted = Some(counted);
-        task::serve(
-            server,
-            cluster,
-            stream,
-            address,
-            Origin::Accepted {
-                at_ns,
-                counted,
-                pool_size,
-            },
-        )
-        .await;
+        let origin = Origin::Accepted { at_ns, counted };
+        task::serve(server, cluster, stream, address, origin, begun).await;
     }
 }
 
@@ -129,6 +119,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
                 .for_each(|route| route.conn.close(CloseReason::RouteRemoved));
             return;
         }
+        let begun = cluster.begin_handshake();
         let slot = match &remote {
             Some(id) => cluster.members.lock().missing(id),
             None => Some(Slot::Pool(0)),
@@ -139,7 +130,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
         };
         let mut pause = PAUSE;
         let mut retries = cluster.current().connect_retries;
-        let reached = connect(&server, &cluster, &url, slot, why == Why::Configured).await;
+        let reached = connect(&server, &cluster, &url, slot, why == Why::Configured, begun).await;
         match reached {
             Ok(Reached::Oneself) => return,
             Ok(Reached::Ready(id) | Reached::Known(id)) => {
@@ -185,6 +176,7 @@ async fn connect(
     url: &RouteUrl,
     slot: Slot,
     is_configured: bool,
+    begun: Begun,
 ) -> std::io::Result<Reached> {
     let address = url.address();
     tracing::debug!("Trying to connect to route on {address}");
@@ -201,7 +193,14 @@ async fn connect(
         reached: Some(sender),
     };
     contained(
-        task::serve(Arc::clone(server), Arc::clone(cluster), stream, address, origin),
+        task::serve(
+            Arc::clone(server),
+            Arc::clone(cluster),
+            stream,
+            address,
+            origin,
+            begun,
+        ),
         || {},
     );
     Ok(receiver.await.unwrap_or(Reached::Lost))

@@ -19,7 +19,7 @@ use crate::server_link::{Heard, Refused, level};
 impl Task {
     /// This server's INFO for the handshake.
     fn own_info(&self, local: Option<SocketAddr>) -> RouteInfo {
-        self.cluster.info(&self.server, local, self.pool_size)
+        self.cluster.info(&self.server, local, self.begun.pool_size)
     }
 
     /// Sends CONNECT from the dialling server, INFO from the accepting one.
@@ -185,7 +185,7 @@ impl Task {
         if !self.cluster.is_ours(&info.cluster, info.cluster_dynamic) {
             return Err(self.other_cluster(&info.cluster));
         }
-        let pool = agreed(self.pool_size, info.route_pool_size);
+        let pool = agreed(self.begun.pool_size, info.route_pool_size);
         let slot = self.slot(info, pool)?;
         if matches!(slot, Slot::Account(_)) {
             self.link.parser.scope = Scope::OneAccount;
@@ -218,12 +218,13 @@ impl Task {
             ),
             subscriptions: 0.into(),
         });
-        match self.cluster.add(&self.server, &route, info, pool) {
+        match self.cluster.add(&self.server, &route, info, pool, self.begun) {
             Ok(()) => {}
             Err(Surplus::Duplicate) => {
                 self.report(Reached::Known(info.server_id.clone()));
                 return Err(silently(CloseReason::DuplicateRoute));
             }
+            Err(Surplus::Outdated) => return Err(silently(CloseReason::ClientClosed)),
             Err(Surplus::SameName) => {
                 let name = natterjack_proto::quote::quote(info.server_name.as_bytes());
                 tracing::error!(

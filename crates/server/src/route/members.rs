@@ -33,6 +33,8 @@ pub(crate) enum Surplus {
     Duplicate,
     /// Another server has the same name.
     SameName,
+    /// A reload changed the settings of routes during its handshake.
+    Outdated,
 }
 
 /// Outcome of a new connection.

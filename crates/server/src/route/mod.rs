@@ -16,7 +16,7 @@ mod task;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -80,6 +80,15 @@ impl Live {
     }
 }
 
+/// The cluster's settings at the start of a handshake.
+#[derive(Debug, Clone, Copy)]
+struct Begun {
+    /// [`Cluster::reconnects`] then. A later value refuses the route, which a reload would have closed.
+    reconnects: u64,
+    /// This server's pool size for the whole handshake: both sides must agree, even during a reload.
+    pool_size: usize,
+}
+
 /// All accounts with a connection of their own.
 fn dedicated(server: &Server, options: &cluster::Cluster) -> Vec<Box<str>> {
     let mut names: Vec<Box<str>> = vec![server.system_account().into()];
@@ -104,6 +113,8 @@ pub(crate) struct Cluster {
     members: Mutex<Members<Arc<Route>>>,
     /// Reloadable settings.
     live: ArcSwap<Live>,
+    /// Number of times that a reload has closed routes; counted before it lists them.
+    reconnects: AtomicU64,
     /// Subjects that may be announced to other servers; shared with accounts.
     import: Arc<ArcSwap<Permissions>>,
     /// Address of the route listener.
@@ -143,6 +154,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
     let tls_name = hosts.find(|host| host.parse::<IpAddr>().is_err()).cloned();
     let cluster = Arc::new(Cluster {
         live: ArcSwap::from_pointee(Live::new(&options)),
+        reconnects: AtomicU64::new(0),
         import: Arc::new(ArcSwap::from_pointee(import(&options))),
         options,
         name: Mutex::new(name),
@@ -209,7 +221,7 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
         cluster.import.store(Arc::new(import));
         cluster.members.lock().dedicate(dedicated(server, fresh));
         tracing::info!("Reloaded: cluster");
-        for route in cluster.routes() {
+        for route in cluster.end_handshakes() {
             // The other server drops its state and gets the new interest.
             route.conn.close(CloseReason::ClientClosed);
         }
@@ -217,7 +229,11 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     if before.options.user != fresh.user || before.options.password != fresh.password {
         tracing::info!("Reloaded: cluster authorization");
         // Servers that were admitted by the former login must prove the new one.
-        for route in cluster.routes().iter().filter(|route| !route.is_solicited) {
+        for route in cluster
+            .end_handshakes()
+            .iter()
+            .filter(|route| !route.is_solicited)
+        {
             route.conn.close(CloseReason::AuthenticationFailure);
         }
         if let Some(peers) = server.peers.get() {
@@ -246,6 +262,21 @@ impl Cluster {
     /// Configured connections to each other server; 0 is one for everything.
     pub(crate) fn pool_size(&self) -> usize {
         self.current().pool_size
+    }
+
+    /// Begins a handshake. To be called before it reads any option or chooses a slot.
+    fn begin_handshake(&self) -> Begun {
+        let reconnects = self.reconnects.load(Ordering::Acquire);
+        Begun {
+            reconnects,
+            pool_size: self.pool_size(),
+        }
+    }
+
+    /// Refuses all handshakes under way, and returns the routes whose handshake is over.
+    fn end_handshakes(&self) -> Vec<Arc<Route>> {
+        self.reconnects.fetch_add(1, Ordering::Release);
+        self.routes()
     }
 
     /// Its name.
@@ -416,6 +447,7 @@ impl Cluster {
         route: &Arc<Route>,
         info: &RouteInfo,
         pool: usize,
+        begun: Begun,
     ) -> Result<(), Surplus> {
         if let Some(peers) = server.peers.get().filter(|_| !info.nj_raft.is_empty()) {
             peers.met(&info.server_name, &info.nj_raft);
@@ -429,6 +461,10 @@ impl Cluster {
         };
         let (added, carried): (Added<_>, Vec<_>) = {
             let mut members = self.members.lock();
+            // Under the lock, so that a reload either finds this route or is seen here.
+            if self.reconnects.load(Ordering::Acquire) != begun.reconnects {
+                return Err(Surplus::Outdated);
+            }
             let added = members.add(info, pool, route.slot.clone(), Arc::clone(route), yields)?;
             if added.is_first {
                 gossip(&members, info, route, "");

@@ -12,9 +12,9 @@ use natterjack_proto::route::{Forwarded, Interest, RouteOp};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 
-use super::Cluster;
 use super::link::{RemoteSub, Route};
 use super::members::Slot;
+use super::{Begun, Cluster};
 use crate::conn::{CloseReason, Kind};
 use crate::remote::{self, Lanes, RemoteSubs, opened};
 use crate::router::lane::Lane;
@@ -32,8 +32,6 @@ pub(super) enum Origin {
         at_ns: u64,
         /// Counts the connection until its CONNECT is accepted.
         counted: Option<unauthenticated::Slot>,
-        /// The pool size in that INFO.
-        pool_size: usize,
     },
     /// This server.
     Dialled {
@@ -65,8 +63,7 @@ pub(super) struct Task {
     pub(super) cluster: Arc<Cluster>,
     pub(super) link: ServerLink,
     pub(super) origin: Origin,
-    /// This server's pool size for the whole handshake: both sides must agree, even during a reload.
-    pub(super) pool_size: usize,
+    pub(super) begun: Begun,
     /// Set once the handshake is over.
     pub(super) route: Option<Arc<Route>>,
     lanes: Lanes,
@@ -80,13 +77,14 @@ pub(super) async fn serve(
     stream: TcpStream,
     address: SocketAddr,
     origin: Origin,
+    begun: Begun,
 ) {
     let local = stream.local_addr().ok();
     let options = cluster.current();
     let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
-    let (waited_ns, pool_size) = match origin {
-        Origin::Accepted { at_ns, pool_size, .. } => (clock::mono().saturating_sub(at_ns), pool_size),
-        Origin::Dialled { .. } => (0, cluster.pool_size()),
+    let waited_ns = match origin {
+        Origin::Accepted { at_ns, .. } => clock::mono().saturating_sub(at_ns),
+        Origin::Dialled { .. } => 0,
     };
     let link = opened(
         &server,
@@ -99,7 +97,7 @@ pub(super) async fn serve(
     );
     let mut task = Task {
         link,
-        pool_size,
+        begun,
         route: None,
         lanes: Lanes::default(),
         subs: RemoteSubs::default(),

@@ -3,8 +3,10 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use natterjack_client::{Client, Server};
+use natterjack_jsapi::errors;
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::session::{self, Session};
@@ -14,8 +16,12 @@ use crate::view::say;
 const SERVERS_MAX: u64 = 9;
 /// Most attempts to find free ports.
 const TRIES: u32 = 3;
-/// Longest wait for the cluster to elect a leader.
-const LEADER: Duration = Duration::from_secs(30);
+/// Longest wait for the cluster to form.
+const FORMING: Duration = Duration::from_secs(30);
+/// Most replicas of a stream.
+const REPLICAS_MAX: usize = 5;
+/// Stream that is created and deleted to find out whether the cluster has formed.
+const PROBE: &str = "DEV_PROBE";
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
@@ -41,7 +47,7 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
         "A server with JetStream listens. It ends"
     } else {
         tokio::select! {
-            found = leader(&urls[0]) => found?,
+            formed = await_members(&urls) => formed?,
             () = &mut ended => return Ok(()),
         }
         "A cluster with JetStream listens. It ends"
@@ -106,17 +112,42 @@ fn start(ports: &[u16]) -> anyhow::Result<Vec<Server>> {
     ports.iter().enumerate().map(server).collect()
 }
 
-/// Waits until the cluster has a leader, without which it makes no streams.
-async fn leader(url: &str) -> anyhow::Result<()> {
-    let client = Client::connect(url).await?;
-    let until = Instant::now() + LEADER;
-    while Instant::now() < until {
-        let answer = client.request("$JS.API.INFO", "").await;
-        if answer.is_ok_and(|answer| session::answer(answer.payload()).is_ok()) {
-            client.close().await;
-            return Ok(());
-        }
-        session::pause(Duration::from_millis(100)).await;
+/// Waits until each server answers for JetStream, and the cluster has placed a stream with the most replicas it can
+/// have. A leader may be elected before all servers are members, and only the system account may ask for those.
+async fn await_members(urls: &[String]) -> anyhow::Result<()> {
+    let deadline = Instant::now() + FORMING;
+    for url in urls {
+        let client = Client::connect(url.as_str()).await?;
+        insist(&client, "INFO", "", deadline).await?;
+        client.close().await;
     }
-    bail!("the cluster has no leader after {LEADER:?}")
+    let client = Client::connect(urls[0].as_str()).await?;
+    let config = json!({"name": PROBE, "storage": "memory", "num_replicas": urls.len().min(REPLICAS_MAX)});
+    insist(
+        &client,
+        &format!("STREAM.CREATE.{PROBE}"),
+        &config.to_string(),
+        deadline,
+    )
+    .await?;
+    insist(&client, &format!("STREAM.DELETE.{PROBE}"), "", deadline).await?;
+    client.close().await;
+    Ok(())
+}
+
+/// Repeats a request to the API until it succeeds. A missing stream is a success: a deletion may have lost its answer.
+async fn insist(client: &Client, request: &str, body: &str, deadline: Instant) -> anyhow::Result<()> {
+    let subject = format!("$JS.API.{request}");
+    loop {
+        let answer = client.request(subject.as_str(), body.to_owned()).await;
+        let answer = answer.map_err(anyhow::Error::from);
+        match answer.and_then(|answer| session::answer(answer.payload())) {
+            Ok(_) => return Ok(()),
+            Err(error) if session::is_refusal(&error, errors::STREAM_NOT_FOUND.err_code) => return Ok(()),
+            Err(error) if Instant::now() >= deadline => {
+                return Err(error).context(format!("the cluster has not formed after {FORMING:?}"));
+            }
+            Err(_) => session::pause(Duration::from_millis(100)).await,
+        }
+    }
 }

@@ -193,6 +193,13 @@ fn servers_for_trying_things_out() {
         let urls = urls.unwrap();
         assert_eq!(urls.split(',').count(), servers);
         let (first, last) = (urls.split(',').next().unwrap(), urls.rsplit(',').next().unwrap());
+        // At once, and through the server that started last.
+        ok(
+            &nowhere,
+            &format!("str add S --subjects s --replicas {servers} --defaults --server {last}"),
+        );
+        let names = ok(&nowhere, &format!("str ls --names --server {last}"));
+        assert_eq!(names.trim(), "S", "{line} leaves no stream of its own");
         let mut greetings = Running::new(&nowhere, &format!("sub greet --count 1 --server {first}"));
         // Interest crosses to the other server a little later.
         let arrived = (0..500).any(|_| {
@@ -200,10 +207,6 @@ fn servers_for_trying_things_out() {
             greetings.has_ended()
         });
         assert!(arrived, "{line}");
-        ok(
-            &nowhere,
-            &format!("str add S --subjects s --replicas {servers} --defaults --server {first}"),
-        );
         dev.terminate();
     }
 }

@@ -1,14 +1,13 @@
 //! The servers of one cluster as processes, each with its store, its log and its place in the network.
 
 use std::fmt::Write as _;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use async_nats::jetstream::{self, Context};
 use async_nats::{Client, ConnectOptions};
-use natterjack_tests::{Outcome, eventually};
+use natterjack_tests::{Outcome, eventually, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -60,10 +59,6 @@ pub(crate) struct Given {
     pub(crate) from: Option<PathBuf>,
 }
 
-fn free_port() -> Outcome<u16> {
-    Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
-}
-
 impl Cluster {
     pub(crate) fn new(server: &Path, nodes: usize, keep: bool) -> Outcome<Self> {
         let folder = TempDir::with_prefix("natterjack-cluster-")?;
@@ -96,7 +91,8 @@ impl Cluster {
         let (client, monitor, cluster) = if can_cut() {
             (4222, 8222, 6222)
         } else {
-            (free_port()?, free_port()?, free_port()?)
+            let ports = free_ports(3)?;
+            (ports[0], ports[1], ports[2])
         };
         let folder = self.kept.join(format!("n{n}"));
         std::fs::create_dir_all(&folder)?;

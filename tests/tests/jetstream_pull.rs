@@ -7,7 +7,8 @@ use async_nats::jetstream::stream::StorageType;
 use async_nats::jetstream::{Context, Message};
 use futures_util::StreamExt;
 use natterjack_tests::{
-    Outcome, Server, collect, consumer, durable, eventually, fill, run, sequences, within,
+    Options, Outcome, Server, collect, consumer, durable, eventually, fill, free_ports, run, sequences,
+    within,
 };
 use rustix::process::Signal;
 use serde_json::Value;
@@ -230,8 +231,14 @@ fn stream_misses_the_heartbeats_of_a_server_that_stands_still() -> Outcome {
 #[test]
 fn stream_goes_on_after_a_restart() -> Outcome {
     run(async {
-        let (mut server, js, worker) = worker(0).await?;
-        server.keep_port()?;
+        // A fixed port, so that the client finds the server again.
+        let options = Options {
+            args: vec!["-p".to_owned(), free_ports(1)?[0].to_string()],
+            ..Options::default()
+        };
+        let mut server = Server::launch(options).await?;
+        let js = server.jetstream().await?;
+        let worker = consumer(&js, StorageType::File, 0, durable()).await?;
         let stream = worker.stream().expires(Duration::from_secs(2));
         let mut messages = stream.heartbeat(Duration::from_millis(500)).messages().await?;
         fill(&js, "ack.a", 1..=5).await?;

@@ -260,7 +260,6 @@ fn accounts_are_pushed_while_their_users_are_there() -> Outcome {
             assert_eq!(raw.until_closed().await?, said);
         }
         push(&client, valid).await?;
-        server.keep_port()?;
         server.restart().await?;
         answers(&mut bearer(&server, &account, json!({})).await?).await
     })

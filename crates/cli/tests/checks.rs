@@ -129,12 +129,16 @@ fn certificates_are_shown_before_they_expire() {
 
 #[test]
 fn a_cluster_without_its_majority_is_rescued() {
-    let ports: Vec<u16> = (0..2)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect::<Vec<_>>()
-        .iter()
-        .map(|listener| listener.local_addr().unwrap().port())
-        .collect();
+    // Linux gives a bound port to nobody else, yet lets a server listen there, since this socket does not.
+    let reserved = [(); 2].map(|()| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    });
+    let ports = reserved
+        .each_ref()
+        .map(|socket| socket.local_addr().unwrap().port());
     let config = |at: usize| {
         format!(
             "server_name: n{at}\naccounts {{ SYS {{ users: [ {{user: s, password: s}} ] }} }}\nsystem_account: SYS\n\

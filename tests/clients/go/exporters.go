@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -33,15 +34,24 @@ type member struct {
 	process         *exec.Cmd
 }
 
-// freePorts finds ports that nobody listens on.
+// probed counts the ports that freePorts has tried. Programs that run at the same time begin in different places.
+var probed atomic.Int64
+
+// freePorts finds ports that nobody listens on, below those that the system assigns for port 0: another program could get one
+// of these before the server does.
 func freePorts(count int) []int {
 	ports := []int{}
-	for range count {
-		listener := got(net.Listen("tcp", "127.0.0.1:0"))
-		defer listener.Close()
-		ports = append(ports, listener.Addr().(*net.TCPAddr).Port)
+	for range 20_000 {
+		port := 10_000 + (os.Getpid()*499+int(probed.Add(1)))%20_000
+		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
+			listener.Close()
+			ports = append(ports, port)
+		}
+		if len(ports) == count {
+			return ports
+		}
 	}
-	return ports
+	panic("no port is free")
 }
 
 // fleet starts servers that know each other, as one cluster if there are several.

@@ -25,14 +25,24 @@ type Service struct {
 	command *exec.Cmd
 }
 
+// freePort gives a free port below those that the system assigns for port 0, which another program could get before the
+// server does.
+func freePort() (int, error) {
+	for n := range 20_000 {
+		port := 10_000 + (os.Getpid()*499+n)%20_000
+		if listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port)); err == nil {
+			return port, listener.Close()
+		}
+	}
+	return 0, fmt.Errorf("no port is free")
+}
+
 // New starts the server that NATTERJACK_SERVER names.
 func New(_ context.Context, _ Options) (*Service, error) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	port, err := freePort()
 	if err != nil {
 		return nil, err
 	}
-	port := listener.Addr().(*net.TCPAddr).Port
-	listener.Close()
 	command := exec.Command(os.Getenv("NATTERJACK_SERVER"), "-a", "127.0.0.1", "-p", fmt.Sprint(port))
 	if err := command.Start(); err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -103,15 +104,19 @@ func newServer(t testing.TB, jetStream bool) *Server {
 	}
 }
 
-// freePort gives a port that is free, as is the one behind it: servers of a cluster listen there as well.
+// probed counts the ports that freePort has tried. Programs that run at the same time begin in different places.
+var probed atomic.Int64
+
+// freePort gives a port that is free, as is the one behind it: servers of a cluster listen there as well. Both are below those
+// that the system assigns for port 0, which another program could get before the server does.
 func freePort(t testing.TB) int {
 	t.Helper()
 	for end := time.Now().Add(ready); time.Now().Before(end); {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		port := 10_000 + 2*((os.Getpid()*499+int(probed.Add(1)))%10_000)
+		listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
-			t.Fatal(err)
+			continue
 		}
-		port := listener.Addr().(*net.TCPAddr).Port
 		next, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port+1))
 		listener.Close()
 		if err == nil {

@@ -1,11 +1,11 @@
 //! Comparing by itself, and in a cluster of servers in this process, one of which lacks a message that it says it has.
 
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 
 use natterjack_config::Flags;
 use natterjack_store::{Seq, Unheard};
+use tokio::net::TcpSocket;
 
 use super::*;
 use crate::configuration::settings;
@@ -28,8 +28,26 @@ fn a_replica_that_differs_from_most_is_odd() {
     assert!(!is_odd(a, &[b], 2), "nobody can tell");
 }
 
+/// Starts a cluster of `count` servers.
+pub(in crate::jetstream) async fn cluster(folder: &Path, count: usize) -> Vec<Arc<Server>> {
+    // Linux gives a bound port to nobody else, yet lets a server listen there, since this socket does not.
+    let reserve = |_| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    };
+    let reserved: Vec<TcpSocket> = (0..count).map(reserve).collect();
+    let ports: Vec<u16> = reserved.iter().map(|s| s.local_addr().unwrap().port()).collect();
+    let mut servers = Vec::new();
+    for n in 0..count {
+        servers.push(start(folder, n, &ports).await);
+    }
+    servers
+}
+
 /// Starts server `n` of a cluster, without a port for clients.
-pub(in crate::jetstream) async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Server> {
+async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Server> {
     let file = folder.join(format!("{n}.conf"));
     let routes: Vec<String> = ports
         .iter()
@@ -73,13 +91,7 @@ async fn contents(servers: &[Arc<Server>]) -> Option<Vec<Content>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_differs_takes_everything_from_the_others() {
     let folder = tempfile::tempdir().unwrap();
-    let free = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let ports = free.each_ref().map(|port| port.local_addr().unwrap().port());
-    drop(free);
-    let mut servers = Vec::new();
-    for n in 0..ports.len() {
-        servers.push(start(folder.path(), n, &ports).await);
-    }
+    let servers = cluster(folder.path(), 3).await;
     // The leader answers itself: it may not know the subscriptions of the others yet.
     let chief = until("a leader of the cluster", || async {
         let leads = |server: &&Arc<Server>| {

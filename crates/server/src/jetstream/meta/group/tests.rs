@@ -1,23 +1,15 @@
 //! The meta group in a cluster of servers in this process.
 
-use std::net::TcpListener;
-
 use bytes::Bytes;
 
 use super::*;
-use crate::jetstream::meta::comparing::tests::start;
+use crate::jetstream::meta::comparing::tests::cluster;
 use crate::jetstream::replicas::tests::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_entry_of_a_later_version_stops_the_member() {
     let folder = tempfile::tempdir().unwrap();
-    let free = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-    let ports = free.each_ref().map(|port| port.local_addr().unwrap().port());
-    drop(free);
-    let mut servers = Vec::new();
-    for n in 0..ports.len() {
-        servers.push(start(folder.path(), n, &ports).await);
-    }
+    let servers = cluster(folder.path(), 2).await;
     let (group, term) = until("a leader of the cluster", || async {
         servers.iter().find_map(|server| {
             let group = Arc::clone(server.jetstream()?.group()?);

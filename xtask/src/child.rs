@@ -1,10 +1,10 @@
-//! Running other programs with their output passed through. Never hides what a program says.
+//! Running other programs, with their output passed through or returned. Never hides why a program failed.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::report::say;
 use crate::workspace::Workspace;
@@ -28,6 +28,19 @@ pub(crate) fn command(workspace: &Workspace, program: impl AsRef<OsStr>, argumen
 pub(crate) fn run(command: &mut Command) -> Result<bool> {
     let status = command.status().with_context(|| describe(command))?;
     Ok(status.success())
+}
+
+/// Runs `command` to its end and returns its standard output. The error of a failed one has its standard error.
+pub(crate) fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| describe(command))?;
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    let line = words.map(OsStr::to_string_lossy).collect::<Vec<_>>().join(" ");
+    ensure!(
+        output.status.success(),
+        "{line} failed: {}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8(output.stdout).with_context(|| format!("{line} printed no UTF-8"))
 }
 
 /// Runs a command that fetches packages, again when it fails: a registry may refuse once.
@@ -58,4 +71,17 @@ pub(crate) fn run_watched(command: &mut Command, mut look: impl FnMut(&str)) -> 
 
 fn describe(command: &Command) -> String {
     format!("cannot run {}", command.get_program().to_string_lossy())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_is_returned_or_the_failure_explained() {
+        let shell = |script: &str| output(Command::new("sh").args(["-c", script]));
+        assert_eq!(shell("echo out; echo err >&2").unwrap(), "out\n");
+        let error = shell("echo why >&2; exit 1").unwrap_err().to_string();
+        assert_eq!(error, "sh -c echo why >&2; exit 1 failed: why\n");
+    }
 }

@@ -63,9 +63,8 @@ pub(super) fn prepare(workspace: &Workspace) -> Result<Prepared> {
 /// Where cargo keeps the sources of the version our own tests are built with.
 fn package(workspace: &Workspace) -> Result<PathBuf> {
     let arguments = ["metadata", "--format-version", "1", "--locked"];
-    let output = child::command(workspace, "cargo", &arguments).output()?;
-    ensure!(output.status.success(), "cargo metadata failed");
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    let output = child::output(&mut child::command(workspace, "cargo", &arguments))?;
+    let metadata: serde_json::Value = serde_json::from_str(&output)?;
     let manifest = metadata["packages"]
         .as_array()
         .into_iter()

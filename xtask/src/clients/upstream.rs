@@ -97,9 +97,8 @@ fn tests(module: &Path, name: &str) -> Result<String> {
 /// Where Go keeps the sources of the version that our programs are built with.
 fn source(workspace: &Workspace) -> Result<PathBuf> {
     let mut list = child::command(workspace, "go", &["mod", "download", "-json", MODULE]);
-    let output = list.current_dir(folder(workspace, "go")).output()?;
-    ensure!(output.status.success(), "{MODULE} cannot be had");
-    let module: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    let output = child::output(list.current_dir(folder(workspace, "go")))?;
+    let module: serde_json::Value = serde_json::from_str(&output)?;
     let place = module["Dir"].as_str().context("go says where a module is")?;
     Ok(PathBuf::from(place))
 }

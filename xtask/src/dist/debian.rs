@@ -4,10 +4,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::{Parts, TEMPLATES, copy, copy_all, write};
-use crate::child::{command, run};
+use crate::child::{command, output, run};
 use crate::report::say;
 use crate::workspace::Workspace;
 
@@ -19,6 +19,8 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
     }
     let tree = folder.join("tree").join("deb");
     let template = |name: &str| workspace.root.join(TEMPLATES).join(name);
+    let in_tree =
+        |program: &str, arguments: &[&str]| output(Command::new(program).args(arguments).current_dir(&tree));
     copy(&parts.server, &tree.join("usr/bin/natterjack-server"))?;
     copy(&parts.tool, &tree.join("usr/bin/natterjack"))?;
     std::os::unix::fs::symlink("natterjack-server", tree.join("usr/bin/nats-server"))?;
@@ -33,11 +35,7 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
         &tree.join("usr/share/lintian/overrides/natterjack"),
     )?;
     copy_all(&parts.manual, &tree.join("usr/share/man"))?;
-    output(
-        &tree,
-        "gzip",
-        &["-9", "--no-name", "--recursive", "usr/share/man"],
-    )?;
+    in_tree("gzip", &["-9", "--no-name", "--recursive", "usr/share/man"])?;
     for (shell, place) in [
         ("bash", "usr/share/bash-completion/completions"),
         ("zsh", "usr/share/zsh/vendor-completions"),
@@ -50,13 +48,9 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
         "aarch64" => "arm64",
         other => other,
     };
-    let size = output(&tree, "du", &["-sk", "--apparent-size"])?;
+    let size = in_tree("du", &["-sk", "--apparent-size"])?;
     let size = size.split_whitespace().next().unwrap_or_default();
-    let sums = output(
-        &tree,
-        "find",
-        &["usr", "-type", "f", "-exec", "md5sum", "{}", "+"],
-    )?;
+    let sums = in_tree("find", &["usr", "-type", "f", "-exec", "md5sum", "{}", "+"])?;
     write(&tree.join("DEBIAN/md5sums"), sums.as_bytes())?;
     let control = std::fs::read_to_string(template("control"))?;
     let control = control
@@ -75,16 +69,4 @@ pub(super) fn package(workspace: &Workspace, folder: &Path, parts: &Parts) -> Re
     build.arg(&tree).arg(folder.join(&file));
     ensure!(run(&mut build)?, "dpkg-deb failed");
     Ok(Some(file))
-}
-
-/// Runs `program` in `folder` and returns its output.
-fn output(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(arguments).current_dir(folder).output();
-    let output = output.with_context(|| format!("cannot run {program}"))?;
-    ensure!(
-        output.status.success(),
-        "{program} failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8(output.stdout)?)
 }

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use serde::Deserialize;
 
-use crate::child::command;
+use crate::child::{command, output};
 use crate::workspace::Workspace;
 
 /// Beginnings of the names of licence files, in lower case.
@@ -54,8 +54,9 @@ pub(super) fn list(workspace: &Workspace) -> Result<String> {
         "-p",
         "natterjack-cli",
     ];
-    let list = tidied(&cargo(workspace, &tree)?);
-    let metadata = cargo(workspace, &["metadata", "--format-version", "1", "--locked"])?;
+    let list = tidied(&output(&mut command(workspace, "cargo", &tree))?);
+    let metadata = ["metadata", "--format-version", "1", "--locked"];
+    let metadata = output(&mut command(workspace, "cargo", &metadata))?;
     let metadata: Metadata = serde_json::from_str(&metadata)?;
     let shipped: BTreeSet<&str> = list.lines().filter_map(|line| line.split(": ").next()).collect();
     let mut packages = BTreeMap::new();
@@ -67,18 +68,6 @@ pub(super) fn list(workspace: &Workspace) -> Result<String> {
     }
     let apache = std::fs::read_to_string(workspace.root.join(super::LICENCE))?;
     Ok(format!("{list}{}", texts(&packages, &apache)?))
-}
-
-/// Output of a cargo command.
-fn cargo(workspace: &Workspace, arguments: &[&str]) -> Result<String> {
-    let output = command(workspace, "cargo", arguments).output()?;
-    ensure!(
-        output.status.success(),
-        "cargo {} failed: {}",
-        arguments.join(" "),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Whether `path` is source code or the settings of a tool, such as `license.rs` or `licenserc.toml`.

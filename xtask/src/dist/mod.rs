@@ -9,10 +9,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use rustix::fs::Mode;
 
-use crate::child::{command, run};
+use crate::child::{command, output, run};
 use crate::outcome::Outcome;
 use crate::report::say;
 use crate::workspace::Workspace;
@@ -68,8 +68,7 @@ pub(crate) fn run_all(workspace: &Workspace) -> Result<Outcome> {
 
 /// Builds the programs, and has the tool write its completions and pages.
 fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
-    let version = Command::new("rustc").arg("-vV").output()?;
-    let version = String::from_utf8(version.stdout)?;
+    let version = output(Command::new("rustc").arg("-vV"))?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: "));
     let host = host.context("rustc names no host")?.to_owned();
     let build = ["build", "--release", "--locked", "--bins", "--target", &host];
@@ -88,9 +87,8 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
     let (completions, manual) = (own.join("completions"), own.join("man"));
     let tool = built.join("natterjack");
     for (shell, name) in SHELLS {
-        let script = Command::new(&tool).args(["completion", shell]).output()?;
-        ensure!(script.status.success(), "no completions for {shell}");
-        write(&completions.join(shell).join(name), &script.stdout)?;
+        let script = output(Command::new(&tool).args(["completion", shell]))?;
+        write(&completions.join(shell).join(name), script.as_bytes())?;
     }
     let server = built.join("natterjack-server");
     write_manual(&manual, &tool, &server)?;
@@ -114,11 +112,8 @@ fn parts(workspace: &Workspace, folder: &Path) -> Result<Parts> {
 fn write_manual(folder: &Path, tool: &Path, server: &Path) -> Result<()> {
     let commands = folder.join("man1");
     std::fs::create_dir_all(&commands)?;
-    let pages = Command::new(tool).arg("man").arg(&commands).output()?;
-    ensure!(pages.status.success(), "no manual pages");
-    let usage = Command::new(server).arg("--help").output()?;
-    ensure!(usage.status.success(), "the server prints no help");
-    let page = manual::page(&String::from_utf8(usage.stdout)?);
+    output(Command::new(tool).arg("man").arg(&commands))?;
+    let page = manual::page(&output(Command::new(server).arg("--help"))?);
     for name in ["natterjack-server.8", "nats-server.8"] {
         write(&folder.join("man8").join(name), page.as_bytes())?;
     }
@@ -199,12 +194,6 @@ fn container(workspace: &Workspace, folder: &Path, parts: &Parts) -> Result<()> 
 }
 
 fn checksums(folder: &Path, files: &[String]) -> Result<()> {
-    let sums = Command::new("sha256sum")
-        .args(files)
-        .current_dir(folder)
-        .output()?;
-    if !sums.status.success() {
-        bail!("sha256sum failed: {}", String::from_utf8_lossy(&sums.stderr));
-    }
-    write(&folder.join("SHA256SUMS"), &sums.stdout)
+    let sums = output(Command::new("sha256sum").args(files).current_dir(folder))?;
+    write(&folder.join("SHA256SUMS"), sums.as_bytes())
 }

@@ -54,34 +54,25 @@ impl StreamLog {
 
     /// Rebuilds the subject index, times to live and damage from the segments.
     pub(super) fn build_subjects(&mut self) {
-        let mut segments = std::mem::take(&mut self.segments);
-        let bytes = self.learn_all(&mut segments).unwrap_or_else(|Damaged| {
+        let segments = std::mem::take(&mut self.segments);
+        let bytes = self.learn_all(&segments).unwrap_or_else(|Damaged| {
             // The index could not be read right after it was written.
             self.subjects.reset(&self.worker);
             self.subjects.stay_in_memory();
-            self.learn_all(&mut segments).unwrap_or_default()
+            self.learn_all(&segments).unwrap_or_default()
         });
         // The size of damaged messages is unknown, so they add nothing to the total.
         self.state.bytes = bytes;
         self.segments = segments;
     }
 
-    fn learn_all(&mut self, segments: &mut VecDeque<Segment>) -> Result<u64, Damaged> {
+    fn learn_all(&mut self, segments: &VecDeque<Segment>) -> Result<u64, Damaged> {
         let mut bytes = 0;
         for segment in segments {
             bytes += self.learn(segment)?;
-            self.map_anew(segment);
+            segment.data.release_pages();
         }
         Ok(bytes)
-    }
-
-    /// Maps a segment again, because reading all of it made all its pages resident.
-    fn map_anew(&self, segment: &mut Segment) {
-        let [path, _] = segment.paths(&self.dir);
-        let file = self.context.disk.open_existing(&path);
-        if let Ok(file) = file {
-            segment.data.map_anew(file.as_ref());
-        }
     }
 
     fn learn(&mut self, segment: &Segment) -> Result<u64, Damaged> {

@@ -155,7 +155,7 @@ fn rewrite_memory(
     bytes.extend_from_slice(&packed);
     let len = bytes.len() as u64;
     let data = Data::Plain(bytes.into());
-    let table = write::subject_table(data.clone(), None, &new_offsets);
+    let table = write::subject_table(&data, &new_offsets);
     let nowhere = Path::new("");
     let file = Bytes::from(index::encode(None, nowhere, base, len, &new_offsets, &table)?);
     let index = index::SegmentIndex::open(None, nowhere, &file, base);

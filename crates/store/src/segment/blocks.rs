@@ -187,18 +187,12 @@ impl Blocks {
         self.state.lock().table.retain(|e| e.start < len);
     }
 
-    /// Maps the file again, because reading it made its pages resident.
-    pub(crate) fn map_anew(&self, file: &dyn DiskFile) {
-        let mut state = self.state.lock();
-        if let Ok(anew) = self.pool.content(&self.path, file, state.map.len()) {
-            state.map = anew;
-        }
-    }
-
-    /// Releases the resident pages of a permanent mapping.
+    /// Releases the resident pages of its mapping, if it has one.
     pub(super) fn release_pages(&self) {
-        if let FileBytes::Held(bytes) = &self.state.lock().map {
-            super::map::release_pages(bytes);
+        let content = self.state.lock().map.clone();
+        match content {
+            FileBytes::Held(bytes) => super::map::release_pages(&bytes),
+            FileBytes::Lazy(lazy) => lazy.release_pages(),
         }
     }
 

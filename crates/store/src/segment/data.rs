@@ -12,7 +12,6 @@ use super::pool::Pool;
 use super::write::unknown_header;
 use super::{RECORDS_AT, SegmentId};
 use crate::codec::unknown_format;
-use crate::disk::DiskFile;
 
 /// The records of a segment.
 #[derive(Debug, Clone)]
@@ -117,26 +116,12 @@ impl Data {
         Box::new(std::iter::once((RECORDS_AT, bytes.slice(start..))))
     }
 
-    /// Maps the file again, because reading it made its pages resident. Keeps the old mapping if that fails.
-    pub(crate) fn map_anew(&mut self, file: &dyn DiskFile) {
-        match self {
-            Self::Plain(bytes) => {
-                if let Ok(anew) = file.map(bytes.len()) {
-                    *bytes = anew;
-                }
-            }
-            Self::Lazy(lazy) => lazy.close(),
-            Self::Blocks(blocks) => blocks.map_anew(file),
-        }
-    }
-
-    /// Releases the resident pages of a permanent mapping.
-    pub(super) fn release_pages(&self) {
+    /// Releases the resident pages of its mapping, if it has one.
+    pub(crate) fn release_pages(&self) {
         match self {
             Self::Plain(bytes) => map::release_pages(bytes),
+            Self::Lazy(lazy) => lazy.release_pages(),
             Self::Blocks(blocks) => blocks.release_pages(),
-            // Few such files are mapped at a time.
-            Self::Lazy(_) => {}
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::map::is_torn;
+use super::map::{is_torn, release_pages};
 use crate::disk::{Disk, DiskFile, is_crowded, read_open};
 
 /// Most such files open at a time per store; each may be as long as a segment.
@@ -62,8 +62,15 @@ impl Lazy {
     }
 
     /// Frees the mapping, which can be made again.
-    pub(crate) fn close(&self) {
+    fn close(&self) {
         *self.open.lock() = None;
+    }
+
+    /// Releases the resident pages of its mapping, if it has one.
+    pub(super) fn release_pages(&self) {
+        if let Some(bytes) = &*self.open.lock() {
+            release_pages(bytes);
+        }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -121,13 +128,6 @@ impl FileBytes {
         match self {
             Self::Held(bytes) => is_torn(bytes),
             Self::Lazy(lazy) => lazy.is_torn(),
-        }
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        match self {
-            Self::Held(bytes) => bytes.len(),
-            Self::Lazy(lazy) => lazy.len(),
         }
     }
 }

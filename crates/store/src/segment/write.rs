@@ -166,15 +166,15 @@ pub(crate) struct Sealed {
     pub(crate) len: u64,
 }
 
-/// Subjects of the records at `offsets`, in order. If `data` is mapped from `file`, only a part of it is resident at a
+/// Subjects of the records at `offsets`, in order. If `data` is mapped from a file, only a part of it is resident at a
 /// time.
-pub(crate) fn subject_table(mut data: Data, file: Option<&dyn DiskFile>, offsets: &[u32]) -> SubjectTable {
+pub(crate) fn subject_table(data: &Data, offsets: &[u32]) -> SubjectTable {
     let (mut subjects, mut resident_from) = (Subjects::default(), 0);
     for (slot, offset) in offsets.iter().enumerate().filter(|(_, o)| **o != HOLE) {
         let slot = u32::try_from(slot).unwrap_or(u32::MAX);
         let at = usize::try_from(*offset).unwrap_or(usize::MAX);
-        if let Some(file) = file.filter(|_| at.saturating_sub(resident_from) > RESIDENT_BYTES_MAX) {
-            data.map_anew(file);
+        if at.saturating_sub(resident_from) > RESIDENT_BYTES_MAX {
+            data.release_pages();
             resident_from = at;
         }
         if let Some(message) = data.from(at).and_then(Message::check) {
@@ -216,23 +216,19 @@ pub(crate) fn seal(
 ) -> io::Result<Sealed> {
     if let Some(blocks) = blocks {
         blocks.close();
-        let data = Data::Blocks(Arc::clone(&blocks));
-        let table = subject_table(data.clone(), Some(file.as_ref()), offsets);
+        let data = Data::Blocks(blocks);
+        let table = subject_table(&data, offsets);
         let index = write_index(target, &table, len, offsets)?;
-        blocks.map_anew(file.as_ref());
+        data.release_pages();
         return Ok(Sealed { data, index, len });
     }
     let mapped = usize::try_from(len).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
-    let table = match gathered.take(len) {
-        Some(table) => table,
-        None => {
-            let data = target.content(file.as_ref(), mapped)?.into();
-            subject_table(data, Some(file.as_ref()), offsets)
-        }
-    };
+    let data: Data = target.content(file.as_ref(), mapped)?.into();
+    let table = gathered
+        .take(len)
+        .unwrap_or_else(|| subject_table(&data, offsets));
     let index = write_index(target, &table, len, offsets)?;
-    // Maps the file again, because reading it made its pages resident.
-    let data = target.content(file.as_ref(), mapped)?.into();
+    data.release_pages();
     Ok(Sealed { data, index, len })
 }
 

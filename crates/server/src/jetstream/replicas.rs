@@ -83,7 +83,7 @@ impl Stream {
     }
 
     /// State that this replica must copy, because log entries for it are gone.
-    pub(super) fn lack(&self) -> Option<Lack> {
+    pub(crate) fn lack(&self) -> Option<Lack> {
         let taking = *self.lacks.lock();
         taking.or_else(|| self.member()?.lacks())
     }

@@ -28,7 +28,8 @@ fn add_applied(page: &mut Value, status: &Status, member: &Member) {
     page["ipq_apply_len"] = (committed - applied).into();
 }
 
-/// All about one group. Sizes of logs in bytes are not known by group: one journal has them all.
+/// All about one group. Sizes of logs in bytes are not known by group: one journal has them all. A failure gets no
+/// `wal_error`, since Go programs with nats-server's types cannot decode a page that has one.
 fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], system: &str) -> Value {
     let members = status.members.all();
     let voters = status
@@ -50,7 +51,12 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
         "committed": index(status.committed),
         "applied": index(status.committed),
     });
+    if status.doubts || status.members.learners.contains(&me) {
+        page["observer"] = true.into();
+    }
     if status.lacks.is_some() {
+        // A member applies nothing until it has the copy.
+        page["paused"] = true.into();
         page["catching_up"] = true.into();
     }
     if let Some(leader) = status.leader {
@@ -62,6 +68,7 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
         page["leader_since"] = since.to_string().into();
     }
     let (first, last) = (index(status.purged) + 1, index(status.last));
+    let uncommitted = last.saturating_sub(index(status.committed));
     let others = members.into_iter().filter(|id| *id != me).map(|id| {
         let peer = peers.iter().find(|peer| peer.id == id);
         let name = peer.map_or_else(String::new, |peer| peer.name.clone());
@@ -82,10 +89,13 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
         "pindex": last,
         "system_account": true,
         "traffic_account": system,
+        "ipq_proposal_len": if status.leads { uncommitted } else { 0 },
+        "ipq_apply_len": 0,
         "wal": {
             "messages": (last + 1).saturating_sub(first),
             "first_seq": first,
             "last_seq": last,
+            "consumer_count": 0,
         },
         "peers": others.collect::<Map<String, Value>>(),
     });
@@ -106,7 +116,11 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
     let held = meta.held.all().into_iter();
     let of_account = held.filter_map(|(number, replica)| {
         let assigned = meta.read(|registry| registry.group(number).cloned())?;
-        let status = replica.stream.replicas();
+        let status = Status {
+            // The member is stopped during a copy, so only the stream knows of that.
+            lacks: replica.stream.lack(),
+            ..replica.stream.replicas()
+        };
         let is_alone = assigned.members.len() == 1 && status.members.all().len() <= 1;
         let is_wanted = assigned.account == account && !is_alone;
         is_wanted.then(|| {
@@ -138,4 +152,56 @@ pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
         return (StatusCode::OK, json!({}));
     }
     (StatusCode::OK, json!({ account: found }))
+}
+
+#[cfg(test)]
+mod tests {
+    use natterjack_raft::member::{Lack, Members};
+
+    use super::*;
+
+    fn status() -> Status {
+        Status {
+            leader: Some(1),
+            last: Some(LogIndex(9)),
+            committed: Some(LogIndex(6)),
+            members: Members {
+                learners: [3].into(),
+                ..Members::voting([1, 2])
+            },
+            ..Status::default()
+        }
+    }
+
+    fn shown(me: ServerId, status: &Status) -> Value {
+        group(me, status, None, &[], "SYS")
+    }
+
+    #[test]
+    fn only_a_leader_has_proposals() {
+        let mut status = status();
+        assert_eq!(shown(2, &status)["ipq_proposal_len"], 0);
+        status.leads = true;
+        assert_eq!(shown(1, &status)["ipq_proposal_len"], 3);
+    }
+
+    #[test]
+    fn members_without_a_vote_are_observers() {
+        let mut status = status();
+        assert!(shown(2, &status).get("observer").is_none());
+        assert_eq!(shown(3, &status)["observer"], true);
+        status.doubts = true;
+        assert_eq!(shown(2, &status)["observer"], true);
+    }
+
+    #[test]
+    fn a_member_that_copies_is_paused() {
+        let mut status = status();
+        assert!(shown(2, &status).get("paused").is_none());
+        status.lacks = Some(Lack {
+            leader: 1,
+            at: LogIndex(20),
+        });
+        assert_eq!(shown(2, &status)["paused"], true);
+    }
 }

@@ -27,15 +27,19 @@ async fn make(server: &Server, name: &str, storage: &str) -> Outcome {
     Ok(())
 }
 
+/// State of the only stream of `server` itself; null without one.
+async fn state(server: &Server) -> Outcome<Value> {
+    let page = server.page("/jsz?streams=true").await?;
+    let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
+    let page: Value = serde_json::from_str(page)?;
+    Ok(page["account_details"][0]["stream_detail"][0]["state"].clone())
+}
+
 /// Waits until `server` itself has `messages` of its only stream, none of them damaged.
 async fn has(server: &Server, messages: u64) -> Outcome {
     eventually("all messages", SOON, || async {
-        let page = server.page("/jsz?streams=true").await?;
-        let (_, page) = page.split_once("\r\n\r\n").ok_or("no head")?;
-        let page: Value = serde_json::from_str(page)?;
-        let state = page.pointer("/account_details/0/stream_detail/0/state");
-        let is_whole = |state: &&Value| state["messages"] == messages && state.get("lost").is_none();
-        Ok(state.filter(is_whole).map(drop))
+        let state = state(server).await?;
+        Ok((state["messages"] == messages && state.get("lost").is_none()).then_some(()))
     })
     .await
 }
@@ -205,6 +209,43 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
         )
         .await?;
         has(&servers[damaged], 1000).await
+    })
+}
+
+/// Size of the only stream of `server`, bytes.
+async fn bytes(server: &Server) -> Outcome<u64> {
+    Ok(state(server).await?["bytes"].as_u64().ok_or("no stream")?)
+}
+
+/// The stream is idle, so the copy has the log position of the damaged checkpoint.
+#[test]
+fn a_healed_segment_stays_healed() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        make(&servers[0], "S", "file").await?;
+        let jetstream = servers[0].jetstream().await?;
+        for _ in 0..16 {
+            patient::store(&jetstream, "S", vec![vec![7; PAYLOAD].into(); 20]).await?;
+        }
+        let at = follower(&servers, "S").await?;
+        let server = &mut servers[at];
+        has(server, 320).await?;
+        let whole = bytes(server).await?;
+        server.interrupt().await?;
+        let segments = segments(&jetstream_folder(server).join("streams"))?;
+        let first = segments.iter().min().ok_or("no segment: this shows nothing")?;
+        let file = std::fs::File::options().write(true).open(first)?;
+        file.set_len(file.metadata()?.len() * 3 / 4)?;
+        for _ in 0..2 {
+            server.restart().await?;
+            says(server, "JetStream is whole again").await?;
+            has(server, 320).await?;
+            healthy(server).await?;
+            assert_eq!(bytes(server).await?, whole);
+            assert_eq!(server.log()?.matches("bytes are there").count(), 1);
+            server.interrupt().await?;
+        }
+        Ok(())
     })
 }
 

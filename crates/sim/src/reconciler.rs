@@ -326,6 +326,7 @@ fn trim(site: &Mutex<Site>, head: &Head, have: Seq) {
     let mut site = site.lock();
     if let Some(copied) = &mut site.copied {
         copied.is_begun = true;
+        copied.mark = None;
     }
     if let (Some(lack), Ok((.., at))) = (site.lacks.as_mut(), head.read()) {
         lack.at = lack.at.max(at);

@@ -222,7 +222,8 @@ pub trait MsgStore: Send + Debug {
     fn is_behind(&self) -> bool;
     /// Makes a checkpoint of everything up to `applied` and the owner's state, in the background.
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes);
-    /// Index of the last durable checkpoint.
+    /// Index of the last durable checkpoint. A replica gives 0 from a [truncation](Self::truncate) until a later
+    /// checkpoint is durable: the earlier one has other messages, even at the same index.
     fn checkpointed(&self) -> LogIndex {
         LogIndex(0)
     }

@@ -145,6 +145,26 @@ fn a_replica_counts_right_again_once_damage_is_replaced() {
 }
 
 #[test]
+fn a_truncated_replica_needs_a_checkpoint_at_the_same_index() {
+    let disk = SimDisk::default();
+    let store = open(&disk);
+    let (_member, mut log) = store.create_member_stream(STREAM, &options()).unwrap();
+    let (index, body) = (LogIndex(1), messages());
+    log.append(&Committed { index, body }, &mut Unheard);
+    // The first checkpoint begins before the truncation.
+    log.checkpoint(index, b"".as_slice().into());
+    store.flush();
+    log.truncate(Seq(9));
+    log.upkeep(1 << 40);
+    assert_eq!(log.checkpointed(), LogIndex(0));
+    log.checkpoint(index, b"".as_slice().into());
+    store.flush();
+    log.upkeep(1 << 40);
+    assert_eq!(log.checkpointed(), index);
+    store.shutdown();
+}
+
+#[test]
 fn counts_are_right_after_a_short_segment_is_truncated() {
     let disk = SimDisk::default();
     let store = open(&disk);

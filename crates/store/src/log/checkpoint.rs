@@ -249,6 +249,7 @@ impl StreamLog {
         self.jobs.removed_at_checkpoint = std::mem::take(&mut self.jobs.removed);
         let keep = self.keep_learnt(changed);
         self.jobs.garbage_at_checkpoint = self.jobs.garbage.len();
+        self.jobs.truncations_at_checkpoint = self.jobs.truncations;
         self.jobs.erase_at_checkpoint = self.jobs.erase.len();
         self.jobs.scrub_at_checkpoint = self.jobs.scrub.len();
         let mut checkpoint = Checkpoint {
@@ -309,6 +310,7 @@ impl StreamLog {
         match outcome {
             Ok(applied) => {
                 self.checkpointed = applied;
+                self.jobs.truncations -= self.jobs.truncations_at_checkpoint;
                 if self.member.is_some() {
                     // Its log drops entries when the other replicas have them, which a checkpoint does not speed up.
                     self.jobs.pinned_retry_ns = now_ns.saturating_add(PINNED_NS);

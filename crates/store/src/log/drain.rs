@@ -63,6 +63,9 @@ pub(super) struct Jobs {
     pub(super) removed: bool,
     /// The value of `removed` when the current checkpoint began.
     pub(super) removed_at_checkpoint: bool,
+    /// Truncations of a replica that no durable checkpoint has. No entry of its log repeats them.
+    pub(super) truncations: usize,
+    pub(super) truncations_at_checkpoint: usize,
     /// Deleted records to overwrite once a checkpoint records their deletion.
     pub(super) erase: Vec<Erase>,
     pub(super) erase_at_checkpoint: usize,

@@ -332,6 +332,9 @@ impl MsgStore for StreamLog {
     }
 
     fn checkpointed(&self) -> LogIndex {
+        if self.jobs.truncations > 0 {
+            return LogIndex(0);
+        }
         self.checkpointed
     }
 

@@ -65,6 +65,8 @@ impl StreamLog {
     }
 
     pub(super) fn apply_truncate(&mut self, last: Seq) {
+        // Also if nothing goes: a copy from another server begins here, and changes messages without an entry.
+        self.jobs.truncations += usize::from(self.member.is_some());
         if last >= self.last() {
             return;
         }

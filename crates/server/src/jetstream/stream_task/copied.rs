@@ -83,6 +83,8 @@ impl StreamTask {
         let Log::Member(part) = &mut self.log else { return };
         if let Some(copied) = &mut part.copied {
             copied.is_begun = true;
+            // An earlier attempt's position would let a checkpoint save half a copy.
+            copied.mark = None;
         }
         if let (Some(lack), Ok((.., at))) = (self.stream.lacks.lock().as_mut(), head.read()) {
             lack.at = lack.at.max(at);

@@ -96,3 +96,33 @@ fn streams_go_to_another_cluster_when_theirs_has_too_few_servers() -> Outcome {
         .await
     })
 }
+
+#[test]
+fn a_move_leaves_the_cluster_that_the_placement_names() -> Outcome {
+    run_within(LIMIT, async {
+        let members = [(None, "a1", "A"), (None, "b1", "B"), (None, "b2", "B")];
+        let servers = clusters(&members, JETSTREAM, "").await?;
+        let (near, system) = (client(&servers[0], "a").await?, client(&servers[0], "s").await?);
+        let mut config = json!({"name": "S", "placement": {"cluster": "A"}});
+        ask_until_in(&near, "STREAM.CREATE.S", &config, "A").await?;
+        let (off, none) = (json!({"server": "a1"}), json!({}));
+        let moved = eventually("the move", SOON, || async {
+            let _asked_again = ask(&system, "ACCOUNT.STREAM.MOVE.A.S", &off).await;
+            let info = ask(&near, "STREAM.INFO.S", &none).await;
+            Ok((info["cluster"]["name"] == "B").then_some(info))
+        })
+        .await?;
+        assert_eq!(moved["config"]["placement"], config["placement"]);
+        // The stream grows where it is, though its placement still names the other cluster.
+        config["num_replicas"] = json!(2);
+        eventually("a second replica", SOON, || async {
+            let _asked_again = ask(&near, "STREAM.UPDATE.S", &config).await;
+            let info = ask(&near, "STREAM.INFO.S", &none).await;
+            let group = &info["cluster"];
+            let others = group["replicas"].as_array().map(Vec::len);
+            let has_grown = info["config"]["num_replicas"] == 2 && group.get("desired").is_none();
+            Ok((has_grown && group["name"] == "B" && others == Some(1)).then_some(()))
+        })
+        .await
+    })
+}

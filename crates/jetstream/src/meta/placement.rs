@@ -70,14 +70,22 @@ impl Exclusion {
 
 /// Why servers were passed over.
 #[derive(Debug, Default)]
-struct Reasons {
+pub struct Reasons {
     excuses: BTreeSet<Exclusion>,
     missing: BTreeSet<String>,
     unwanted: BTreeSet<String>,
 }
 
 impl Reasons {
-    fn error(&self) -> ApiError {
+    /// Whether a suitable server was passed over only because it is offline.
+    #[must_use]
+    pub fn has_offline(&self) -> bool {
+        self.excuses.contains(&Exclusion::Offline)
+    }
+
+    /// Error 10005, in nats-server's words.
+    #[must_use]
+    pub fn error(&self) -> ApiError {
         let mut text = "no suitable peers for placement".to_owned();
         for excuse in &self.excuses {
             text.push_str(", ");
@@ -147,8 +155,8 @@ fn unique<'a>(server: &'a Candidate, prefix: &str) -> Option<&'a str> {
 /// Chooses servers for a stream; the first is the intended leader. Servers in `keep` hold it already and stay.
 ///
 /// # Errors
-/// 10005 with what was in the way when there are too few.
-pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result<Vec<u64>, ApiError> {
+/// The obstacles, when too few servers are suitable.
+pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result<Vec<u64>, Reasons> {
     let copies = usize::try_from(wanted.config.num_replicas.max(1)).unwrap_or(usize::MAX);
     let placement = wanted.config.placement.clone().unwrap_or_default();
     let cluster = match placement.cluster.as_str() {
@@ -192,7 +200,7 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
         chosen.push(server);
     }
     if chosen.len() < copies {
-        return Err(reasons.error());
+        return Err(reasons);
     }
     // Leaders are spread like replicas; a present leader goes on leading.
     chosen.sort_by_key(|server| {
@@ -251,7 +259,9 @@ mod tests {
             unique_tag,
             ..wanted(config)
         };
-        let error = place(&wanted, &[], &servers()).unwrap_err();
+        let reasons = place(&wanted, &[], &servers()).unwrap_err();
+        assert!(!reasons.has_offline());
+        let error = reasons.error();
         assert_eq!((error.code, error.err_code), (400, 10005));
         error.description.into_owned()
     }
@@ -286,10 +296,14 @@ mod tests {
         assert_eq!(place(1, &servers).unwrap(), [2]);
         servers[1].is_online = false;
         let refused = place(3, &servers).unwrap_err();
+        assert!(refused.has_offline());
         assert_eq!(
-            refused.description,
+            refused.error().description,
             "no suitable peers for placement, peer offline"
         );
+        let mistaken = config(1, &["peer offline"]);
+        let refused = super::place(&wanted(&mistaken), &[], &servers).unwrap_err();
+        assert!(!refused.has_offline(), "a tag is no reason");
     }
 
     #[test]
@@ -346,9 +360,9 @@ mod tests {
                     prop_assert_eq!(different.len(), usize::try_from(copies).unwrap());
                     prop_assert!(different.contains(&keep));
                 }
-                Err(error) => {
+                Err(reasons) => {
                     prop_assert!(3 - away.len() <= usize::try_from(copies).unwrap() / 2 + 1);
-                    prop_assert!(error.description.ends_with("peer offline"));
+                    prop_assert!(reasons.error().description.ends_with("peer offline"));
                 }
             }
         }

@@ -296,14 +296,8 @@ impl MetaGroup {
         let mut config = assigned.config.clone();
         let placement = config.placement.get_or_insert_default();
         placement.tags.extend_from_slice(&wanted.tags);
-        let members = match self.choose(&config, &rest(&assigned, server), &[server]).await {
-            Ok(members) => members,
-            Err(error) => {
-                let peer = self.peers.all().into_iter().find(|peer| peer.id == server);
-                let cluster = peer.map_or_else(|| self.cluster(), |peer| peer.cluster);
-                self.choose_outside(&cluster, &config, error).await?
-            }
-        };
+        let stay = rest(&assigned, server);
+        let members = self.choose_for_move(&config, &stay, server).await?;
         self.place_on(&assigned, &members).await?;
         self.info_after(assigned.group, Changed::Updated).await
     }

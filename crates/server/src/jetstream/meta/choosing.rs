@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use natterjack_jetstream::meta::Assigned;
-use natterjack_jetstream::meta::placement::{Candidate, Wanted, place};
+use natterjack_jetstream::meta::placement::{Candidate, Reasons, Wanted, place};
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::ServerId;
@@ -14,8 +14,18 @@ use super::group::MetaGroup;
 use super::questions::Question;
 use crate::peers::Peer;
 
+/// `config` without the cluster that its placement names. That name counts when a stream is created or gets another
+/// placement; a move may take the stream elsewhere afterwards.
+fn in_any_cluster(config: &StreamConfig) -> StreamConfig {
+    let mut config = config.clone();
+    if let Some(placement) = &mut config.placement {
+        placement.cluster.clear();
+    }
+    config
+}
+
 impl MetaGroup {
-    /// The stream that the system account asks to move, or to move back.
+    /// The stream that a request asks to move, or to move back.
     ///
     /// # Errors
     /// 10035 for an unknown account, 10059 for an unknown stream.
@@ -40,27 +50,47 @@ impl MetaGroup {
         let has_servers = |cluster: &&str| self.peers.all().iter().any(|peer| peer.cluster == *cluster);
         let own = self.cluster();
         let cluster = cluster.filter(has_servers).unwrap_or(&own);
+        let placement = config.placement.as_ref();
+        let is_named = placement.is_some_and(|placement| !placement.cluster.is_empty());
         match self.choose_in(cluster, config, &[], &[]).await {
-            Err(error) => self.choose_outside(cluster, config, error).await,
-            chosen => chosen,
+            Ok(chosen) => Ok(chosen),
+            Err(reasons) if is_named => Err(reasons.error()),
+            Err(reasons) => self.choose_outside(cluster, config, &reasons).await,
         }
     }
 
-    /// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream with `error`.
+    /// Servers for a stream that moves off the server `gone`: those in `keep` and a replacement in their cluster, or else new
+    /// ones in another cluster, even if the configuration names the present one.
     ///
     /// # Errors
-    /// `error` if there is none, if the configuration names a cluster, or if `cluster` only lacks servers that are offline:
-    /// a second of silence must not put a stream into another region for good.
-    pub(crate) async fn choose_outside(
+    /// As [`Self::choose`].
+    pub(crate) async fn choose_for_move(
+        &self,
+        config: &StreamConfig,
+        keep: &[ServerId],
+        gone: ServerId,
+    ) -> Result<Vec<ServerId>, ApiError> {
+        let config = in_any_cluster(config);
+        let cluster = self.cluster_of(keep, &[gone]).unwrap_or_else(|| self.cluster());
+        match self.choose_in(&cluster, &config, keep, &[gone]).await {
+            Ok(chosen) => Ok(chosen),
+            Err(reasons) => self.choose_outside(&cluster, &config, &reasons).await,
+        }
+    }
+
+    /// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream for `reasons`.
+    ///
+    /// # Errors
+    /// That refusal if there is none, or if `cluster` lacks servers that are only offline: a second of silence must not put a
+    /// stream into another region for good.
+    async fn choose_outside(
         &self,
         cluster: &str,
         config: &StreamConfig,
-        error: ApiError,
+        reasons: &Reasons,
     ) -> Result<Vec<ServerId>, ApiError> {
-        let placement = config.placement.as_ref();
-        let is_named = placement.is_some_and(|placement| !placement.cluster.is_empty());
-        if is_named || error.description.contains("peer offline") {
-            return Err(error);
+        if reasons.has_offline() {
+            return Err(reasons.error());
         }
         let peers = self.peers.all().into_iter();
         let mut others: BTreeSet<String> = peers.map(|peer| peer.cluster).collect();
@@ -71,11 +101,11 @@ impl MetaGroup {
                 return Ok(chosen);
             }
         }
-        Err(error)
+        Err(reasons.error())
     }
 
     /// Servers for a stream of this configuration, the one that is to lead first. Those in `keep` hold it already and stay;
-    /// those in `not` are not chosen.
+    /// those in `not` are not chosen. The stream remains in their cluster.
     ///
     /// # Errors
     /// 10005, with the constraint that no server meets.
@@ -85,10 +115,20 @@ impl MetaGroup {
         keep: &[ServerId],
         not: &[ServerId],
     ) -> Result<Vec<ServerId>, ApiError> {
-        let before = |peer: &Peer| keep.contains(&peer.id) || not.contains(&peer.id);
-        let before = self.peers.all().into_iter().find(before);
-        let cluster = before.map_or_else(|| self.cluster(), |peer| peer.cluster);
-        self.choose_in(&cluster, config, keep, not).await
+        let chosen = match self.cluster_of(keep, not) {
+            Some(cluster) => self.choose_in(&cluster, &in_any_cluster(config), keep, not).await,
+            None => self.choose_in(&self.cluster(), config, keep, not).await,
+        };
+        chosen.map_err(|reasons| reasons.error())
+    }
+
+    /// The cluster of a stream's servers, of which some stay and some leave; `None` if none of them was ever reached.
+    fn cluster_of(&self, staying: &[ServerId], leaving: &[ServerId]) -> Option<String> {
+        let holds = |peer: &Peer| staying.contains(&peer.id) || leaving.contains(&peer.id);
+        let holders = self.peers.all().into_iter().filter(holds);
+        holders
+            .map(|peer| peer.cluster)
+            .find(|cluster| !cluster.is_empty())
     }
 
     async fn choose_in(
@@ -97,7 +137,7 @@ impl MetaGroup {
         config: &StreamConfig,
         keep: &[ServerId],
         not: &[ServerId],
-    ) -> Result<Vec<ServerId>, ApiError> {
+    ) -> Result<Vec<ServerId>, Reasons> {
         let free = if config.max_bytes > 0 {
             self.free(config.storage).await
         } else {

@@ -539,3 +539,40 @@ fn an_unknown_consumer_has_no_responders_while_a_follower_serves_another() -> Ou
         Ok(())
     })
 }
+
+/// Waits until each of `servers` has no responders for the deleted consumer `gone`, and for acks to `c`.
+async fn all_refuse_acks(servers: &[Server]) -> Outcome {
+    for server in servers {
+        let client = server.client().await?;
+        for subject in [
+            "$JS.ACK.S.gone.1.1.1.1.0",
+            "$JS.ACK.S.c.1.1.1.1.0",
+            "$JS.FC.S.gone.x",
+        ] {
+            eventually(subject, SOON, || async {
+                let answer = client.request(subject, "+ACK".into()).await;
+                let refusal = answer.err().map(|error| error.kind());
+                Ok((refusal == Some(async_nats::RequestErrorKind::NoResponders)).then_some(()))
+            })
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn acks_that_no_consumer_takes_have_no_responders_on_every_server() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let client = servers[0].client().await?;
+        let made = stream(&servers[0], RetentionPolicy::Limits).await?;
+        create_consumer(&made, durable("gone")).await?;
+        api(&client, "CONSUMER.DELETE.S.gone", "").await?;
+        let without_acks = json!({"stream_name": "S", "config": {"durable_name": "c", "ack_policy": "none"}});
+        api(&client, "CONSUMER.CREATE.S.c", &without_acks.to_string()).await?;
+        all_refuse_acks(&servers).await?;
+        let [follower, _] = followers(&client).await?;
+        hand_over(&client, "c", &follower).await?;
+        all_refuse_acks(&servers).await
+    })
+}

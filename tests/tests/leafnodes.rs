@@ -3,6 +3,7 @@
 
 mod gateways;
 mod gateways_streams;
+mod leafnodes_acks;
 mod leafnodes_migrate;
 mod leafnodes_websocket;
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use natterjack_auth::{Operation, Verdict, authorize};
-use natterjack_proto::{Publish, ServerError, headers};
+use natterjack_proto::{Publish, ServerError};
 use natterjack_subject::is_valid_publish;
 
 use super::session::Session;
-use crate::router::message::Routed;
+use crate::router::message::{Routed, no_responders};
 use crate::router::sub::Target;
 use crate::router::trace::{self, Asked};
 
@@ -122,10 +122,7 @@ impl Session {
 
     /// Tells the publisher that there are no responders, by its own subscription only.
     fn say_no_responders(&mut self, reply: &[u8], subject: &[u8]) {
-        let mut block = Vec::new();
-        headers::start_status(&mut block, "503", "");
-        headers::push(&mut block, "Nats-Subject", subject);
-        headers::finish(&mut block);
+        let block = no_responders(subject);
         let found = self.lane.matches(reply);
         let own = found
             .plain

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use natterjack_jetstream::has_api_level;
 use natterjack_jsapi::subjects::API_PREFIX;
+use natterjack_subject::sublist::MatchSet;
 
 use super::inbox::{BufferedMessage, Inbox, Item, weight};
 use super::stream::Stream;
@@ -68,35 +69,56 @@ struct ForConsumer {
     item: fn(BufferedMessage) -> Item,
 }
 
-/// Whether the stream's leader has to refuse `pull`, whose consumer it does not know. The client's server sends no 503
+/// Whether `sub` is the interest of another server of the cluster in all consumers of a stream.
+fn is_follower(sub: &SubRef) -> bool {
+    matches!(sub.0.target, Target::Route(_))
+        && (sub.0.subject.ends_with(b".*") || sub.0.subject.ends_with(b".*.>"))
+}
+
+/// Whether only this stream's own servers subscribe to an ack or a flow control answer. These cross leaf nodes, gateways and
+/// imports, behind which a stream of the same name may have the consumer.
+fn is_only_stream(found: &MatchSet<SubRef>) -> bool {
+    let own = || found.plain.iter().filter(|sub| sub.0.is_own());
+    let is_of_stream = |sub: &SubRef| match &sub.0.target {
+        Target::Service(_) => true,
+        Target::Route(remote) => remote.origin.is_none() && own().any(|own| own.0.subject == sub.0.subject),
+        _ => false,
+    };
+    found.queues.is_empty() && found.plain.iter().all(is_of_stream)
+}
+
+/// Whether the stream's leader has to refuse `request`, which no consumer takes. The client's server sends no 503
 /// itself if it sees another server's interest in all consumers of the stream.
-fn needs_refusal(pull: &Routed<'_>, lane: &mut Lane) -> bool {
-    let found = lane.matches(pull.subject);
-    // A cluster of nats-server may have a stream of the same name, and announces each consumer by its own subject.
-    if found.plain.iter().any(|sub| *sub.0.subject == *pull.subject) {
-        return false;
-    }
-    let is_follower =
-        |sub: &SubRef| matches!(sub.0.target, Target::Route(_)) && sub.0.subject.ends_with(b".*");
-    pull.is_from_peer() || (!pull.is_from_server() && found.plain.iter().any(is_follower))
+fn needs_refusal(request: &Routed<'_>, lane: &mut Lane) -> bool {
+    let found = lane.matches(request.subject);
+    let is_for_others = if request.subject.starts_with(API_PREFIX.as_bytes()) {
+        // A cluster of nats-server may have a stream of the same name, and announces each consumer by its own subject.
+        found.plain.iter().any(|sub| *sub.0.subject == *request.subject)
+    } else {
+        !is_only_stream(&found)
+    };
+    let is_passed_on = || !request.is_from_server() && found.plain.iter().any(is_follower);
+    !is_for_others && (request.is_from_peer() || is_passed_on())
 }
 
 impl Service for ForConsumer {
     fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
-        let name = natterjack_subject::tokens(message.subject).nth(self.token);
-        let consumers = self.stream.consumers.read();
-        let found = name.and_then(|n| consumers.get(n).copied());
-        drop(consumers);
+        let Some(name) = natterjack_subject::tokens(message.subject).nth(self.token) else {
+            return false;
+        };
+        let found = self.stream.consumers.read().get(name).copied();
+        let found = found.filter(|named| named.acks || !self.acks);
         if found.is_none()
             && self.stream.serves()
-            && message.subject.starts_with(API_PREFIX.as_bytes())
+            && let Some(reply) = message.reply
             && needs_refusal(message, lane)
-            && let (Some(reply), Some(name)) = (message.reply, name)
         {
-            let (reply, name) = (reply.to_vec(), String::from_utf8_lossy(name).into_owned());
-            self.stream.call(move |task| task.refuse_pull(&reply, &name));
+            let (subject, reply) = (message.subject.to_vec(), reply.to_vec());
+            let (name, is_ack) = (String::from_utf8_lossy(name).into_owned(), self.acks);
+            self.stream
+                .call(move |task| task.refuse_without_consumer(&subject, &reply, &name, is_ack));
         }
-        if !found.is_some_and(|named| named.is_here && (named.acks || !self.acks)) {
+        if !found.is_some_and(|named| named.is_here) {
             return false;
         }
         put(&self.stream, message, lane, self.item);

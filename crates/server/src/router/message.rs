@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use natterjack_proto::headers;
 use natterjack_proto::route::Queues;
 
 use super::across::ImportPath;
@@ -103,4 +104,13 @@ impl<'a> Routed<'a> {
     pub(crate) fn payload(&self) -> &'a [u8] {
         &self.body[self.headers_len..]
     }
+}
+
+/// Header block of the answer to a request on `subject` that nobody takes.
+pub(crate) fn no_responders(subject: &[u8]) -> Vec<u8> {
+    let mut block = Vec::new();
+    headers::start_status(&mut block, "503", "");
+    headers::push(&mut block, "Nats-Subject", subject);
+    headers::finish(&mut block);
+    block
 }

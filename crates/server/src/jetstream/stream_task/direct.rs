@@ -2,11 +2,13 @@
 
 use natterjack_jetstream::Effects as _;
 use natterjack_jetstream::direct::{self, Answer, Many};
+use natterjack_jsapi::consumer::AckPolicy;
 use natterjack_jsapi::json;
 use natterjack_jsapi::request::MsgGet;
 use natterjack_store::Message;
 
 use super::StreamTask;
+use crate::router::message::no_responders;
 
 impl StreamTask {
     /// Refuses a message that requires a higher API level than this server's.
@@ -14,10 +16,20 @@ impl StreamTask {
         status(self, reply, "412 Required Api Level");
     }
 
-    /// Answers a pull request with "no responders" if this server leads the stream, and it has no such `consumer`.
-    pub(in crate::jetstream) fn refuse_pull(&mut self, reply: &[u8], consumer: &str) {
-        if !self.follows && self.group.consumers().lookup(consumer).is_none() {
-            status(self, reply, "503");
+    /// Answers a request on `subject` with "no responders" if this server leads the stream, and it has no such
+    /// `consumer`. For an ack, a consumer that expects none counts as missing.
+    pub(in crate::jetstream) fn refuse_without_consumer(
+        &mut self,
+        subject: &[u8],
+        reply: &[u8],
+        consumer: &str,
+        is_ack: bool,
+    ) {
+        let consumers = self.group.consumers();
+        let config = consumers.lookup(consumer).and_then(|id| consumers.config(id));
+        let is_taken = config.is_some_and(|config| !is_ack || config.ack_policy != AckPolicy::None);
+        if !self.follows && !is_taken {
+            self.wire.send(reply, None, &no_responders(subject), &[]);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Servers that have streams together: three processes, clients that know one of them, and servers that go and come back.
 
 mod cluster_accounts;
+mod cluster_requests;
 mod consumer_leaders;
 mod copies;
 mod failover;

@@ -9,8 +9,8 @@ use natterjack_tests::{Outcome, Server, api, cluster, eventually, newcomer, run_
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-const LIMIT: Duration = Duration::from_secs(150);
-const SOON: Duration = Duration::from_secs(40);
+pub(super) const LIMIT: Duration = Duration::from_secs(150);
+pub(super) const SOON: Duration = Duration::from_secs(40);
 /// Clients wait this long for an answer of the API unless told otherwise.
 const ANSWER: Duration = Duration::from_secs(5);
 const ACCOUNTS: &str = "accounts { SYS { users: [{user: sys, password: p}] }, \
@@ -18,7 +18,7 @@ const ACCOUNTS: &str = "accounts { SYS { users: [{user: sys, password: p}] }, \
 /// Keeps a server in lame duck mode running while it has a client.
 const SLOW_LAME_DUCK: &str = "lame_duck_grace_period: \"100s\", lame_duck_duration: \"120s\"";
 
-async fn ask(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
+pub(super) async fn ask(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
     let body = if body.is_null() {
         String::new()
     } else {
@@ -28,7 +28,7 @@ async fn ask(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
 }
 
 /// Repeats a request until its answer `fits`.
-async fn ask_until(
+pub(super) async fn ask_until(
     client: &Client,
     call: &str,
     body: &Value,
@@ -45,11 +45,11 @@ async fn info_until(client: &Client, fits: impl Fn(&Value) -> bool) -> Outcome<V
 }
 
 /// Error code of the first answer that comes: nobody answers during an election.
-async fn code(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
+pub(super) async fn code(client: &Client, call: &str, body: &Value) -> Outcome<Value> {
     Ok(ask_until(client, call, body, |_| true).await?["error"]["err_code"].clone())
 }
 
-fn is_done(answer: &Value) -> bool {
+pub(super) fn is_done(answer: &Value) -> bool {
     answer.get("error").is_none()
 }
 
@@ -66,13 +66,13 @@ fn position(name: &str) -> Outcome<usize> {
     Ok(name.trim_start_matches('n').parse::<usize>()? - 1)
 }
 
-fn durable(name: &str, replicas: usize) -> Value {
+pub(super) fn durable(name: &str, replicas: usize) -> Value {
     let config = json!({"durable_name": name, "ack_policy": "explicit", "num_replicas": replicas});
     json!({"stream_name": "S", "config": config})
 }
 
 /// Makes stream `S` with three messages and consumer `c`. Gives the positions of its servers, the leader first.
-async fn stream(server: &Server, replicas: usize) -> Outcome<Vec<usize>> {
+pub(super) async fn stream(server: &Server, replicas: usize) -> Outcome<Vec<usize>> {
     let client = server.client().await?;
     let config = json!({"name": "S", "num_replicas": replicas});
     ask_until(&client, "STREAM.CREATE.S", &config, is_done).await?;
@@ -86,7 +86,7 @@ async fn stream(server: &Server, replicas: usize) -> Outcome<Vec<usize>> {
     names(&info).into_iter().map(position).collect()
 }
 
-async fn page(server: &Server, path: &str) -> Outcome<Value> {
+pub(super) async fn page(server: &Server, path: &str) -> Outcome<Value> {
     let text = server.page(path).await?;
     let (_, body) = text.split_once("\r\n\r\n").ok_or("no head")?;
     Ok(serde_json::from_str(body)?)
@@ -97,11 +97,11 @@ async fn meta(server: &Server) -> Outcome<Value> {
 }
 
 /// Starts servers, and waits until all of them can hold streams.
-async fn whole_cluster(count: usize) -> Outcome<Vec<Server>> {
+pub(super) async fn whole_cluster(count: usize) -> Outcome<Vec<Server>> {
     cluster(count, &format!("{ACCOUNTS}\n{SLOW_LAME_DUCK}")).await
 }
 
-async fn operator(server: &Server) -> Outcome<Client> {
+pub(super) async fn operator(server: &Server) -> Outcome<Client> {
     let options = async_nats::ConnectOptions::with_user_and_password("sys".into(), "p".into());
     Ok(options.connect(server.url()).await?)
 }

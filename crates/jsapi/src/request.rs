@@ -144,11 +144,27 @@ go_struct! {
 }
 
 go_struct! {
+    /// Takes a stream or consumer off one of its servers.
+    pub struct RemovePeer: "server.JSApiStreamRemovePeerRequest" {
+        /// Server name or peer id.
+        peer: String => "peer", keep;
+    }
+}
+
+go_struct! {
+    /// META.RESCUE.
+    pub struct Rescue: "server.JSApiMetaRescueRequest" {
+        /// Servers that are to suffice for a decision.
+        quorum_needed: i64 as "int" => "quorum_needed", keep;
+    }
+}
+
+go_struct! {
     /// Takes a stream off a server.
     pub struct Move: "server.JSApiMetaServerStreamMoveRequest" {
         /// The server's name.
         server: String => "server", omit;
-        /// The cluster to choose another one from.
+        /// Its cluster.
         cluster: String => "cluster", omit;
         /// Its domain.
         domain: String => "domain", omit;

@@ -143,7 +143,8 @@ pub fn records<T: GoJson>(out: &mut Vec<u8>, kind: &str, at: &Page, field: &str,
     object.end();
 }
 
-/// A page of records that are JSON already, under `field`, and the names of `missing` ones.
+/// A page of records that are JSON already, under `field`, and the names of `missing` ones. As in a cluster of
+/// nats-server, a page behind the last record has a `total` of 0.
 pub fn gathered(
     out: &mut Vec<u8>,
     kind: &str,
@@ -153,7 +154,8 @@ pub fn gathered(
     missing: &[String],
 ) {
     let mut object = open(out, kind);
-    page(&mut object, at);
+    let total = if at.offset < at.total { at.total } else { 0 };
+    page(&mut object, &Page { total, ..*at });
     let list = [&b"["[..], &records.join(&b","[..]), b"]"].concat();
     object.raw(field, &list);
     if !missing.is_empty() {

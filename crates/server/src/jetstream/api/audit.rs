@@ -69,6 +69,13 @@ pub(super) fn answered(wire: &mut Wire, account: &JsAccount, request: &Request, 
     });
 }
 
+/// Counts a refused request if JetStream is enabled.
+pub(super) fn refused(account: &JsAccount) {
+    if account.is_enabled() {
+        account.api_errors.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
 /// Reports a request and its answer; `client` writes the client's fields.
 pub(super) fn tell(wire: &mut Wire, told: &Exchange<'_>, client: impl FnOnce(&mut ObjectWriter<'_>)) {
     if !wire.wants_advisory(AUDIT.as_bytes()) {

@@ -9,7 +9,7 @@ use natterjack_jsapi::{ApiError, errors, json};
 use super::Request;
 
 /// Requests, by nats-server's names, whose body may be empty.
-const MAY_BE_EMPTY: [&str; 7] = [
+const MAY_BE_EMPTY: [&str; 8] = [
     "JSApiStreamTemplatesRequest",
     "JSApiStreamInfoRequest",
     "JSApiStreamPurgeRequest",
@@ -17,6 +17,7 @@ const MAY_BE_EMPTY: [&str; 7] = [
     "JSApiStreamListRequest",
     "JSApiConsumersRequest",
     "JSApiConsumerPauseRequest",
+    "JSApiLeaderStepdownRequest",
 ];
 
 /// Size of a request from which parsing and checking may take milliseconds, bytes.

@@ -21,6 +21,14 @@ pub(super) const fn clustered_only(call: &ApiCall<'_>) -> bool {
     )
 }
 
+/// Calls that hand a stream or consumer to another server.
+pub(super) const fn steps_down(call: &ApiCall<'_>) -> bool {
+    matches!(
+        call,
+        ApiCall::StreamLeaderStepDown { .. } | ApiCall::ConsumerLeaderStepDown { .. }
+    )
+}
+
 /// A call that a stream's task answers.
 #[derive(Debug)]
 pub(super) enum StreamCall {

@@ -44,17 +44,17 @@ impl Later {
         account: &Arc<JsAccount>,
         group: &Arc<MetaGroup>,
         request: &Request,
-        call: &ApiCall<'_>,
+        kind: &'static str,
     ) -> Self {
         Self {
             account: Arc::clone(account),
             group: Arc::clone(group),
             request: request.clone(),
-            kind: call.response(),
+            kind,
         }
     }
 
-    fn answer(&self, out: &[u8]) {
+    pub(super) fn answer(&self, out: &[u8]) {
         let mut wire = self.account.wire();
         wire.answer(&self.request.reply, out);
         audit::answered(&mut wire, &self.account, &self.request, out);
@@ -62,6 +62,7 @@ impl Later {
     }
 
     pub(super) fn refuse(&self, error: &ApiError) {
+        audit::refused(&self.account);
         let mut out = Vec::new();
         encode_error(&mut out, self.kind, error);
         self.answer(&out);
@@ -207,7 +208,7 @@ impl ApiTask {
         request: &Request,
         call: &ApiCall<'_>,
     ) -> bool {
-        let later = Later::new(&self.account, group, request, call);
+        let later = Later::new(&self.account, group, request, call.response());
         let done = match *call {
             ApiCall::Info => {
                 tokio::spawn(later.info());

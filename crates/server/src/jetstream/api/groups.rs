@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_jetstream::meta::{Assigned, Entry};
-use natterjack_jsapi::request::{Move, Peer, StepDown};
+use natterjack_jsapi::request::{Move, RemovePeer, StepDown};
 use natterjack_jsapi::response;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
@@ -38,11 +38,17 @@ impl ApiTask {
                 consumer_step_down(&self.account, group, request, stream, consumer).await
             }
             ApiCall::StreamPeerRemove { stream } | ApiCall::StreamPeerEvacuate { stream } => {
-                remove_peer(&self.account, group, request, stream).await
+                match wanted_peer(&self.account, request, call) {
+                    Ok(peer) => remove_peer(&self.account, group, &peer, stream).await,
+                    Err(error) => Err(error),
+                }
             }
             ApiCall::ConsumerPeerRemove { stream, consumer }
             | ApiCall::ConsumerPeerEvacuate { stream, consumer } => {
-                remove_consumer_peer(&self.account, group, request, stream, consumer).await
+                match wanted_peer(&self.account, request, call) {
+                    Ok(peer) => remove_consumer_peer(&self.account, group, &peer, stream, consumer).await,
+                    Err(error) => Err(error),
+                }
             }
             _ => return false,
         };
@@ -59,10 +65,8 @@ impl ApiTask {
     }
 }
 
+/// Reads a step-down. As on nats-server, callers do so only for a stream or consumer that exists and has replicas.
 fn wanted_step_down(account: &JsAccount, request: &Request) -> Result<StepDown, ApiError> {
-    if request.body.is_empty() {
-        return Ok(StepDown::default());
-    }
     request.parse("JSApiLeaderStepdownRequest", account.strict())
 }
 
@@ -122,9 +126,9 @@ async fn consumer_step_down(
     stream: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let wanted = wanted_step_down(account, request)?;
     let servers = ConsumerServers::find(account, group, stream, name).await?;
     if servers.copies > 1 {
+        let wanted = wanted_step_down(account, request)?;
         let next = group.successor(servers.leader, &servers.members, wanted.placement.as_ref())?;
         servers.hand_over(next);
     }
@@ -135,15 +139,12 @@ async fn consumer_step_down(
 async fn remove_consumer_peer(
     account: &JsAccount,
     group: &MetaGroup,
-    request: &Request,
+    peer: &str,
     stream: &str,
     name: &str,
 ) -> Result<(), ApiError> {
-    let wanted = wanted_peer(account, request, "JSApiConsumerRemovePeerRequest")?;
     let servers = ConsumerServers::find(account, group, stream, name).await?;
-    let gone = group
-        .server(&wanted)
-        .filter(|id| servers.shows(servers.leader, *id));
+    let gone = group.server(peer).filter(|id| servers.shows(servers.leader, *id));
     let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
     let fits = |id: &&u64| group.peers.is_online(**id) && !servers.shows(**id, gone);
     let next = *servers.members.iter().find(fits).ok_or(errors::PEER_REMAP)?;
@@ -151,9 +152,15 @@ async fn remove_consumer_peer(
     Ok(())
 }
 
-/// Name or id of the server in a request of the Go type `root`.
-fn wanted_peer(account: &JsAccount, request: &Request, root: &'static str) -> Result<String, ApiError> {
-    let wanted: Peer = request.parse(root, account.strict())?;
+/// Name or id of the server that a stream or consumer is to leave.
+fn wanted_peer(account: &JsAccount, request: &Request, call: &ApiCall<'_>) -> Result<String, ApiError> {
+    let root = match call {
+        ApiCall::StreamPeerEvacuate { .. } => "JSApiStreamEvacuatePeerRequest",
+        ApiCall::ConsumerPeerRemove { .. } => "JSApiConsumerRemovePeerRequest",
+        ApiCall::ConsumerPeerEvacuate { .. } => "JSApiConsumerEvacuatePeerRequest",
+        _ => "JSApiStreamRemovePeerRequest",
+    };
+    let wanted: RemovePeer = request.parse(root, account.strict())?;
     Some(wanted.peer)
         .filter(|peer| !peer.is_empty())
         .ok_or(errors::BAD_REQUEST)
@@ -166,24 +173,21 @@ async fn step_down(
     request: &Request,
     name: &str,
 ) -> Result<(), ApiError> {
-    let wanted = wanted_step_down(account, request)?;
     let stream = account.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
-    match stream.member() {
-        Some(member) => group.hand_over(&member, wanted.placement.as_ref()).await,
-        None => Ok(()),
-    }
+    let Some(member) = stream
+        .member()
+        .filter(|_| stream.replicas().members.all().len() > 1)
+    else {
+        return Ok(());
+    };
+    let wanted = wanted_step_down(account, request)?;
+    group.hand_over(&member, wanted.placement.as_ref()).await
 }
 
 /// Replaces a server of a stream by another one.
-async fn remove_peer(
-    account: &JsAccount,
-    group: &MetaGroup,
-    request: &Request,
-    name: &str,
-) -> Result<(), ApiError> {
-    let wanted = wanted_peer(account, request, "JSApiStreamRemovePeerRequest")?;
+async fn remove_peer(account: &JsAccount, group: &MetaGroup, peer: &str, name: &str) -> Result<(), ApiError> {
     let assigned = listed(account, group, name)?;
-    let gone = group.server(&wanted).filter(|id| assigned.members.contains(id));
+    let gone = group.server(peer).filter(|id| assigned.members.contains(id));
     let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
     let replaced = group.replace_server(&assigned, gone).await;
     replaced.map_err(|error| {
@@ -271,35 +275,42 @@ impl MetaGroup {
         self.place_on(assigned, &members).await
     }
 
-    /// Replaces the server that `wanted` names, or else the first one, in a stream of an account. Without a replacement in its
-    /// cluster the whole stream goes to another one. Returns the info from the stream's leader.
+    /// Replaces the server that `wanted` names, or else the first one, in a stream. Without a replacement in its
+    /// cluster the whole stream goes to another one.
     ///
     /// # Errors
     /// Reason why the server stays, in nats-server's words.
-    pub(super) async fn take_off(
-        &self,
-        account: &str,
-        name: &str,
-        wanted: &Move,
-    ) -> Result<String, ApiError> {
-        let assigned = self.stream_to_move(account, name)?;
+    pub(super) async fn take_off(&self, assigned: &Assigned, wanted: &Move) -> Result<(), ApiError> {
         let server = if wanted.server.is_empty() {
             assigned.members.first().copied()
         } else {
-            self.server(&wanted.server)
+            self.server_to_leave(wanted)
         };
         let server = server.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)?;
         if !assigned.members.contains(&server) {
             return Err(errors::CLUSTER_PEER_NOT_MEMBER);
         }
+        if self.is_moving(assigned).await {
+            return Err(errors::STREAM_MOVE_IN_PROGRESS);
+        }
         // The tags count for this move only.
         let mut config = assigned.config.clone();
         let placement = config.placement.get_or_insert_default();
         placement.tags.extend_from_slice(&wanted.tags);
-        let stay = rest(&assigned, server);
+        let stay = rest(assigned, server);
         let members = self.choose_for_move(&config, &stay, server).await?;
-        self.place_on(&assigned, &members).await?;
-        self.info_after(assigned.group, Changed::Updated).await
+        self.place_on(assigned, &members).await
+    }
+
+    /// The server that a move names, if it is in the cluster and domain that the move names too.
+    fn server_to_leave(&self, wanted: &Move) -> Option<u64> {
+        let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
+        let peer = self
+            .peers
+            .all()
+            .into_iter()
+            .find(|peer| peer.name == wanted.server)?;
+        (fits(&wanted.cluster, &peer.cluster) && fits(&wanted.domain, self.domain())).then_some(peer.id)
     }
 
     /// The info from a stream's leader, once it has applied the last change of the stream.

@@ -68,7 +68,9 @@ impl ApiTask {
     /// Answers with a page of names.
     pub(super) fn answer_names(&mut self, request: &Request, kind: &str, all: &[String], offset: i64) {
         let (at, names) = page(all, offset, NAMES_MAX);
-        let names = Some(names).filter(|n| !n.is_empty());
+        // nats-server writes `null` for an empty page, but in a cluster only if no stream matches.
+        let has_list = !all.is_empty() && self.account.jetstream.is_clustered();
+        let names = Some(names).filter(|names| has_list || !names.is_empty());
         let mut out = Vec::new();
         response::names(&mut out, kind, &at, "streams", names.as_deref());
         self.answer(request, &out);

@@ -52,10 +52,10 @@ impl Asked {
         };
         if let Err(error) = task.group.check_delete(wanted.seq) {
             let config = task.group.stream().config();
-            if config.sealed || config.deny_delete {
+            if config.sealed || config.deny_delete || config.num_replicas > 1 {
                 return self.finish(task, Err(error));
             }
-            // A missing message does not count as an API error.
+            // As on nats-server, a missing message counts as an API error only in a replicated stream.
             let refused = self.refusal(&error);
             return self.tell(task, &[], &refused);
         }

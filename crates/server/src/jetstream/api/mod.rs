@@ -13,6 +13,7 @@ mod groups;
 mod heading;
 mod list;
 mod message;
+mod moves;
 mod no_stream;
 mod queue;
 mod served;
@@ -22,14 +23,13 @@ pub(super) mod system;
 mod template;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
 use natterjack_jetstream::{Effects as _, has_api_level};
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
 
-use self::calls::{StreamCall, check_before, check_before_level, clustered_only, stream_of};
+use self::calls::{StreamCall, check_before, check_before_level, clustered_only, steps_down, stream_of};
 use self::heading::identity;
 pub(super) use self::queue::Requests;
 use self::queue::{Limits, Waiting};
@@ -72,7 +72,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// A request that another server forwards and answers itself.
+    /// A request that is answered elsewhere: by the server that forwards it, or by the system account's API.
     const fn passed_on(rest: String, body: Vec<u8>) -> Self {
         Self {
             rest,
@@ -180,7 +180,7 @@ struct ApiTask {
 impl ApiTask {
     async fn serve(&mut self, request: &Request) {
         let Some(call) = ApiCall::parse(&request.rest) else {
-            return;
+            return moves::move_own(&self.account, request).await;
         };
         if self.account.jetstream.is_clustered() {
             self.serve_in_cluster(request, &call).await;
@@ -202,7 +202,10 @@ impl ApiTask {
             let error = read.err().unwrap_or(errors::REQUIRED_API_LEVEL);
             self.refuse(request, kind, &error);
         } else if !self.account.is_enabled() {
-            if !resets {
+            // nats-server looks for the stream of a step-down before it looks at the account.
+            if steps_down(call) {
+                self.refuse(request, kind, &errors::STREAM_NOT_FOUND);
+            } else if !resets {
                 self.refuse(request, kind, &errors::NOT_ENABLED_FOR_ACCOUNT);
             }
         } else if let Some(group) = group {
@@ -275,9 +278,7 @@ impl ApiTask {
     }
 
     fn refuse(&mut self, request: &Request, kind: &str, error: &ApiError) {
-        if self.account.is_enabled() {
-            self.account.api_errors.fetch_add(1, Ordering::Relaxed);
-        }
+        audit::refused(&self.account);
         let mut out = Vec::new();
         encode_error(&mut out, kind, error);
         self.answer(request, &out);
@@ -361,7 +362,7 @@ impl Asked {
     fn finish_with(&self, task: &mut StreamTask, headers: &[u8], done: Result<Vec<u8>, ApiError>) {
         let headers = if done.is_ok() { headers } else { &[] };
         let out = done.unwrap_or_else(|error| {
-            self.account.api_errors.fetch_add(1, Ordering::Relaxed);
+            audit::refused(&self.account);
             self.refusal(&error)
         });
         self.tell(task, headers, &out);

@@ -11,7 +11,7 @@ use natterjack_jsapi::{ApiCall, json, versioning};
 use natterjack_raft::member::ServerId;
 use tokio::time::timeout;
 
-use super::{Asked, Request};
+use super::{Asked, Request, audit};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{MetaGroup, Question};
@@ -41,7 +41,10 @@ pub(in crate::jetstream) fn answer(
     } else {
         asked.consumer_info(task, consumer)
     };
-    let out = done.unwrap_or_else(|error| asked.refusal(&error));
+    let out = done.unwrap_or_else(|error| {
+        audit::refused(account);
+        asked.refusal(&error)
+    });
     String::from_utf8(out).ok()
 }
 

@@ -121,7 +121,7 @@ impl ApiTask {
             AnswerRole::Answer => self.serve_here(request, call, Some(&group)).await,
             AnswerRole::Silent => {}
             AnswerRole::Refuse(error) => {
-                let later = Later::new(&self.account, &group, request, call);
+                let later = Later::new(&self.account, &group, request, call.response());
                 after_leaders(&group, move || later.refuse(&error));
             }
             AnswerRole::FromReplica(stream) => {

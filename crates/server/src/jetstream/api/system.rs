@@ -4,15 +4,16 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::Effects as _;
-use natterjack_jsapi::request::{Move, Peer, StepDown};
+use natterjack_jsapi::request::{Peer, Rescue, StepDown};
 use natterjack_jsapi::response;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiError, errors, headers, json};
 use natterjack_proto::headers::Headers;
 
-use super::audit;
+use super::moves::MoveCall;
+use super::{Request, audit};
 use crate::account::Account;
-use crate::jetstream::meta::{Changed, rescued};
+use crate::jetstream::meta::rescued;
 use crate::jetstream::wire::Wire;
 use crate::jetstream::{JetStream, MetaGroup};
 use crate::mailbox::{Mailbox, Pile};
@@ -32,9 +33,6 @@ const OF_CLUSTERS: [&str; 4] = [
     "SERVER.REMOVE",
     "SERVER.EVACUATE",
 ];
-/// Prefix of calls that move a stream off a server, or cancel that.
-const MOVE: &str = "ACCOUNT.STREAM.MOVE.";
-const CANCEL_MOVE: &str = "ACCOUNT.STREAM.CANCEL_MOVE.";
 /// Prefix of calls about whole accounts.
 const OF_ACCOUNTS: &str = "ACCOUNT.";
 
@@ -56,14 +54,9 @@ impl Asked {
         self.rest.len() + self.reply.len() + self.body.len() + REQUEST_OVERHEAD
     }
 
-    fn read<T: json::GoFields + Default>(&self, root: &'static str) -> Result<T, ApiError> {
-        json::from_request(&self.body, root, true).map_err(errors::invalid_json)
-    }
-
-    /// Account and name of the stream in a call with the prefix `call`.
-    fn of_stream(&self, call: &str) -> Option<(&str, &str)> {
-        let (account, stream) = self.rest.strip_prefix(call)?.split_once('.')?;
-        (!stream.contains('.')).then_some((account, stream))
+    /// The request in the form that reads bodies.
+    fn request(&self) -> Request {
+        Request::passed_on(self.rest.clone(), self.body.clone())
     }
 
     /// Account of a purge request.
@@ -182,11 +175,36 @@ impl ApiTask {
         }
     }
 
+    /// Whether unknown fields of requests are refused.
+    fn strict(&self) -> bool {
+        self.jetstream.host.options().jetstream.strict
+    }
+
+    /// Reads a request of the Go type `root` that must not be empty.
+    fn read<T: json::GoFields + Default>(&self, asked: &Asked, root: &'static str) -> Result<T, ApiError> {
+        let request = asked.request();
+        if request.is_empty() {
+            return Err(errors::BAD_REQUEST);
+        }
+        request.parse(root, self.strict())
+    }
+
+    /// The server that a request of the Go type `root` names.
+    fn server(&self, group: &MetaGroup, asked: &Asked, root: &'static str) -> Result<u64, ApiError> {
+        group.named_member(&self.read::<Peer>(asked, root)?)
+    }
+
     /// Answers calls about the whole cluster; returns `false` for others.
     async fn govern(&mut self, group: &Arc<MetaGroup>, asked: &Asked) -> bool {
+        if let Some(call) = MoveCall::parse(&asked.rest) {
+            self.move_stream(group, asked, call).await;
+            return true;
+        }
         let (kind, done) = match asked.rest.as_str() {
             "META.LEADER.STEPDOWN" => {
-                let wanted = asked.read::<StepDown>("JSApiLeaderStepdownRequest");
+                let wanted = asked
+                    .request()
+                    .parse::<StepDown>("JSApiLeaderStepdownRequest", self.strict());
                 let done = match wanted {
                     Ok(wanted) => group.hand_over(&group.member(), wanted.placement.as_ref()).await,
                     Err(error) => Err(error),
@@ -194,29 +212,19 @@ impl ApiTask {
                 ("meta_leader_stepdown_response", done)
             }
             "SERVER.REMOVE" => {
-                let wanted = asked.read::<Peer>("JSApiMetaServerRemoveRequest");
-                let done = match wanted {
-                    Ok(wanted) => group.dismiss(&wanted).await,
+                let done = match self.server(group, asked, "JSApiMetaServerRemoveRequest") {
+                    Ok(server) => group.dismiss(server).await,
                     Err(error) => Err(error),
                 };
                 ("meta_server_remove_response", done)
             }
             "SERVER.EVACUATE" => {
-                let wanted = asked.read::<Peer>("JSApiMetaServerEvacuateRequest");
-                let done = match wanted {
-                    Ok(wanted) => match group
-                        .server(&wanted.peer_id)
-                        .or_else(|| group.server(&wanted.peer))
-                    {
-                        Some(server) => group.evacuate(server).await,
-                        None => Err(errors::CLUSTER_SERVER_NOT_MEMBER),
-                    },
+                let done = match self.server(group, asked, "JSApiMetaServerEvacuateRequest") {
+                    Ok(server) => group.evacuate(server).await,
                     Err(error) => Err(error),
                 };
                 ("meta_server_evacuate_response", done)
             }
-            _ if asked.of_stream(MOVE).is_some() => return self.take_off(group, asked).await,
-            _ if asked.of_stream(CANCEL_MOVE).is_some() => return self.cancel_move(group, asked).await,
             _ => match asked.purged() {
                 Some(name) if !asked.headed => {
                     let done = group.purge(name).await;
@@ -242,37 +250,16 @@ impl ApiTask {
         true
     }
 
-    /// Moves a stream off a server, and forwards the answer of its leader.
-    async fn take_off(&mut self, group: &Arc<MetaGroup>, asked: &Asked) -> bool {
-        let Some((account, stream)) = asked.of_stream(MOVE) else {
-            return false;
-        };
-        let done = match asked.read::<Move>("JSApiMetaServerStreamMoveRequest") {
-            Ok(wanted) => group.take_off(account, stream, &wanted).await,
+    /// Moves a stream or cancels its move, and forwards the answer of its leader.
+    async fn move_stream(&mut self, group: &MetaGroup, asked: &Asked, call: MoveCall<'_>) {
+        let done = match call.commit(group, &asked.request(), self.strict()).await {
+            Ok(number) => group.info_after(number, call.change()).await,
             Err(error) => Err(error),
         };
         match done {
-            Ok(told) => self.send(asked, audit::UNKNOWN, told.as_bytes()),
-            Err(error) => self.refuse(asked, audit::UNKNOWN, "stream_update_response", &error),
+            Ok(info) => self.send(asked, audit::UNKNOWN, info.as_bytes()),
+            Err(error) => self.refuse(asked, audit::UNKNOWN, call.response(), &error),
         }
-        true
-    }
-
-    /// Returns a stream to its previous servers, and forwards the answer of its leader.
-    async fn cancel_move(&mut self, group: &Arc<MetaGroup>, asked: &Asked) -> bool {
-        let Some((account, stream)) = asked.of_stream(CANCEL_MOVE) else {
-            return false;
-        };
-        let done = async {
-            let assigned = group.stream_to_move(account, stream)?;
-            group.cancel_move(&assigned).await?;
-            group.info_after(assigned.group, Changed::Returned).await
-        };
-        match done.await {
-            Ok(told) => self.send(asked, audit::UNKNOWN, told.as_bytes()),
-            Err(error) => self.refuse(asked, audit::UNKNOWN, "stream_cancel_move_response", &error),
-        }
-        true
     }
 
     /// Lets groups without a quorum continue with the remaining servers for a while, because the others are lost for
@@ -286,23 +273,22 @@ impl ApiTask {
             .map(|set| set.len() / 2 + 1)
             .max()
             .unwrap_or(0);
-        let wanted: Result<serde_json::Value, _> = serde_json::from_slice(&asked.body);
-        let wanted = wanted
-            .ok()
-            .and_then(|wanted| wanted["quorum_needed"].as_u64())
-            .unwrap_or(0);
-        let why = match () {
-            () if !members.is_voter(group.peers.me()) => Some("raft: not a voting member"),
-            () if wanted == 0 || wanted > quorum as u64 => {
-                Some("raft: rescue quorum must be between 1 and current quorum")
+        let refuse = |why: &str| Some(errors::cluster_rescue(why));
+        let is_lower =
+            |wanted: i64| usize::try_from(wanted).is_ok_and(|wanted| (1..=quorum).contains(&wanted));
+        let refusal = match self.read::<Rescue>(asked, "JSApiMetaRescueRequest") {
+            Err(error) => Some(error),
+            Ok(_) if !members.is_voter(group.peers.me()) => refuse("raft: not a voting member"),
+            Ok(wanted) if !is_lower(wanted.quorum_needed) => {
+                refuse("raft: rescue quorum must be between 1 and current quorum")
             }
-            () if !group.peers.has_stranded() => Some("raft: leader is known"),
-            () => None,
+            Ok(_) if !group.peers.has_stranded() => refuse("raft: leader is known"),
+            Ok(_) => None,
         };
         let kind = "meta_rescue_response";
         let mut out = Vec::new();
-        if let Some(why) = why {
-            response::error(&mut out, kind, &errors::cluster_rescue(why));
+        if let Some(error) = &refusal {
+            response::error(&mut out, kind, error);
         } else {
             response::bare(&mut out, kind);
         }
@@ -310,7 +296,7 @@ impl ApiTask {
         let name = natterjack_proto::quote::quote(host.name().as_bytes());
         out.pop();
         out.extend_from_slice(format!(",\"server\":{name},\"server_id\":\"{}\"", host.id()).as_bytes());
-        if why.is_none() {
+        if refusal.is_none() {
             group.peers.rescue();
             let there = group.peers.count_there(members).min(quorum);
             tracing::warn!(

@@ -193,6 +193,11 @@ impl MetaGroup {
         self.host.cluster().map_or_else(String::new, |c| c.name())
     }
 
+    /// JetStream domain of all servers of the group.
+    pub(crate) fn domain(&self) -> &str {
+        &self.host.options().jetstream.domain
+    }
+
     /// How long this server takes part.
     pub(super) fn age(&self) -> Duration {
         self.started.elapsed()

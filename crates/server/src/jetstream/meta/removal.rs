@@ -3,25 +3,33 @@
 use std::sync::Arc;
 
 use natterjack_jsapi::{ApiError, errors, request};
-use natterjack_raft::member::Members;
+use natterjack_raft::member::{Members, ServerId, server_key};
 
 use super::advisories;
 use super::group::MetaGroup;
 use super::questions::Question;
 
 impl MetaGroup {
+    /// The member of the meta group that a request names; its `peer_id` counts before its `peer`.
+    ///
+    /// # Errors
+    /// 10044 if there is none.
+    pub(crate) fn named_member(&self, which: &request::Peer) -> Result<ServerId, ApiError> {
+        let by_name = self.server(&which.peer).filter(|_| !which.peer.is_empty());
+        let is_named = |id: &ServerId| match which.peer_id.as_str() {
+            "" => by_name == Some(*id),
+            key => server_key(*id) == key,
+        };
+        let found = self.status().members.all().into_iter().find(is_named);
+        found.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)
+    }
+
     /// Takes a server out of the meta group. Called at its leader.
     ///
     /// # Errors
-    /// 10044 for one that is not in it, 10202 while another change is under way, 10008 when this server stops leading.
-    pub(crate) async fn dismiss(&self, which: &request::Peer) -> Result<(), ApiError> {
+    /// 10202 while another change is under way, 10008 when this server stops leading.
+    pub(crate) async fn dismiss(&self, server: ServerId) -> Result<(), ApiError> {
         let members = self.status().members;
-        let named = [&which.peer_id, &which.peer]
-            .into_iter()
-            .find(|name| !name.is_empty());
-        let server = self.server(named.ok_or(errors::BAD_REQUEST)?);
-        let server = server.filter(|server| members.all().contains(server));
-        let server = server.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)?;
         if self.peers.is_online(server) {
             // Outside the group it gets no entries, and would go on leading its streams.
             self.evacuate(server).await?;

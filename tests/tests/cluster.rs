@@ -5,6 +5,7 @@ mod cluster_requests;
 mod consumer_leaders;
 mod copies;
 mod failover;
+mod offline_consumers;
 mod outages;
 mod repairs;
 mod replicas;

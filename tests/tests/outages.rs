@@ -86,7 +86,7 @@ pub(super) async fn stream(server: &Server, replicas: usize) -> Outcome<Vec<usiz
     names(&info).into_iter().map(position).collect()
 }
 
-pub(super) async fn page(server: &Server, path: &str) -> Outcome<Value> {
+async fn page(server: &Server, path: &str) -> Outcome<Value> {
     let text = server.page(path).await?;
     let (_, body) = text.split_once("\r\n\r\n").ok_or("no head")?;
     Ok(serde_json::from_str(body)?)

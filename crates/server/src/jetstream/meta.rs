@@ -6,6 +6,7 @@ mod bringing;
 mod catching_up;
 mod choosing;
 mod comparing;
+mod consumer_names;
 mod copies;
 mod founding;
 mod group;
@@ -74,6 +75,8 @@ async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     jetstream.keep_task(vital("The transfer of own streams to the cluster", bringing));
     let sharing = usage::share(Arc::downgrade(&group), Arc::downgrade(&jetstream));
     jetstream.keep_task(vital("The count of accounts' usage on other servers", sharing));
+    let naming = consumer_names::share(Arc::downgrade(&group));
+    jetstream.keep_task(vital("The exchange of consumers' names", naming));
     let _first = jetstream.group.set(group);
 }
 

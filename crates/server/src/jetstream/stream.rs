@@ -51,6 +51,8 @@ pub(crate) struct Stream {
     pub(crate) config: RwLock<Arc<StreamConfig>>,
     /// Its consumers by name.
     pub(crate) consumers: RwLock<HashMap<Box<[u8]>, Named>>,
+    /// Whether the cluster has yet to learn the present names of its consumers.
+    pub(super) has_new_names: AtomicBool,
     /// Whether other servers serve some of its consumers.
     pub(super) has_away: AtomicBool,
     pub(super) inbox: Mailbox<Inbox>,
@@ -101,6 +103,7 @@ impl Stream {
             long_form,
             config: RwLock::new(Arc::new(config)),
             consumers: RwLock::default(),
+            has_new_names: AtomicBool::new(false),
             has_away: AtomicBool::new(false),
             inbox: Mailbox::new(INBOX_BYTES),
             unapplied: Gate::new(UNAPPLIED_BYTES_MAX),

@@ -23,6 +23,9 @@ impl StreamTask {
                 How::Updated => {}
                 How::Deleted => drop(self.stream.consumers.write().remove(changed.name.as_bytes())),
             }
+            if changed.how != How::Updated {
+                self.stream.has_new_names.store(true, Ordering::Relaxed);
+            }
             self.watch(changed.id);
             if !self.follows {
                 self.advise(&changed);
@@ -47,6 +50,7 @@ impl StreamTask {
             self.name(*id);
             self.watch(*id);
         }
+        self.stream.has_new_names.store(true, Ordering::Relaxed);
         let has_away = self.group.consumers().away().next().is_some();
         self.stream.has_away.store(has_away, Ordering::Relaxed);
         if !self.follows {

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::groups::is_move;
 use super::list::{STREAMS_MAX, page};
-use super::{ApiTask, Request, audit, encode_error};
+use super::{ApiTask, Request, audit, consumer, encode_error};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{Changed, MetaGroup, Question, Uses};
@@ -66,6 +66,16 @@ impl Later {
         let mut out = Vec::new();
         encode_error(&mut out, self.kind, error);
         self.answer(&out);
+    }
+
+    /// Names or lists the consumers of the offline stream `group`, as its leader last told them.
+    pub(super) fn offline_consumers(&self, group: u64) {
+        let all = self.group.consumer_names.of(group).ok_or(errors::STREAM_OFFLINE);
+        let strict = self.account.strict();
+        match all.and_then(|all| consumer::unserved(&self.request, self.kind, &all, strict)) {
+            Ok(out) => self.answer(&out),
+            Err(error) => self.refuse(&error),
+        }
     }
 
     /// Has the stream's leader answer, once it has applied entry `index` of the meta group. As on nats-server, nobody
@@ -172,7 +182,8 @@ impl Later {
             .group
             .read(|registry| registry.of_account(name).cloned().collect());
         let used = streams.iter().map(|assigned| {
-            let (bytes, consumers) = held.get(&assigned.group).copied().unwrap_or_default();
+            let without_leader = || (0, self.group.consumer_names.count(assigned.group));
+            let (bytes, consumers) = held.get(&assigned.group).copied().unwrap_or_else(without_leader);
             Used {
                 config: &assigned.config,
                 // Each replica counts.

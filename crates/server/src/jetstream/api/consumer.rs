@@ -34,6 +34,26 @@ pub(super) fn check_without_stream(
     checked.err().unwrap_or(errors::STREAM_NOT_FOUND)
 }
 
+/// Answers CONSUMER.NAMES or CONSUMER.LIST with `all` consumers of a stream without a leader. A list names them as missing,
+/// since nobody serves them.
+pub(super) fn unserved(
+    request: &Request,
+    kind: &str,
+    all: &[String],
+    strict: bool,
+) -> Result<Vec<u8>, ApiError> {
+    let wanted: ConsumerList = request.parse("JSApiConsumersRequest", strict)?;
+    let mut out = Vec::new();
+    if kind == "consumer_list_response" {
+        let (at, names) = page(all, wanted.offset, CONSUMERS_MAX);
+        response::gathered(&mut out, kind, &at, "consumers", &[], &names);
+    } else {
+        let (at, names) = page(all, wanted.offset, NAMES_MAX);
+        response::names(&mut out, kind, &at, "consumers", Some(&names));
+    }
+    Ok(out)
+}
+
 /// Parses an unpin request.
 pub(super) fn wanted_unpin(request: &Request) -> Result<Unpin, ApiError> {
     let wanted: Unpin = request.whole("JSApiConsumerUnpinRequest")?;
@@ -230,25 +250,12 @@ impl Asked {
         Ok(out)
     }
 
-    /// Answers with the consumers that a replica without a leader knows. A list names them as missing, since nobody serves them.
-    pub(super) fn consumers_of_replica(
-        &self,
-        task: &mut StreamTask,
-        is_list: bool,
-    ) -> Result<Vec<u8>, ApiError> {
-        let wanted = self.list_request()?;
+    /// Answers with the consumers that a replica without a leader knows.
+    pub(super) fn consumers_of_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let seen = task.group.seen_consumers(clock::now());
         let mut all: Vec<String> = seen.into_iter().map(|seen| seen.info.name).collect();
         all.sort_unstable();
-        let mut out = Vec::new();
-        if is_list {
-            let (at, names) = page(&all, wanted.offset, CONSUMERS_MAX);
-            response::gathered(&mut out, self.kind, &at, "consumers", &[], &names);
-        } else {
-            let (at, names) = page(&all, wanted.offset, NAMES_MAX);
-            response::names(&mut out, self.kind, &at, "consumers", Some(&names));
-        }
-        Ok(out)
+        unserved(&self.request, self.kind, &all, self.account.strict())
     }
 
     pub(super) fn consumer_list(self, task: &mut StreamTask) {

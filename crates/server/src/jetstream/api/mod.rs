@@ -348,7 +348,7 @@ impl Asked {
     fn answer_from_replica(self, call: &StreamCall, task: &mut StreamTask) {
         let done = match call {
             StreamCall::Info => self.stream_info(task),
-            _ => self.consumers_of_replica(task, matches!(call, StreamCall::ConsumerList)),
+            _ => self.consumers_of_replica(task),
         };
         self.finish(task, done);
     }

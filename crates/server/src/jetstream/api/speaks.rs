@@ -28,6 +28,8 @@ enum AnswerRole {
     Refuse(ApiError),
     /// It answers from its replica of a stream without a quorum.
     FromReplica(Arc<Stream>),
+    /// It names the consumers of the offline stream with this group.
+    NameConsumers(u64),
 }
 
 /// Calls that the leader of the meta group answers.
@@ -83,8 +85,9 @@ fn without_quorum(call: &ApiCall<'_>, stream: &Arc<Stream>) -> AnswerRole {
     }
 }
 
-/// Role of the meta group's leader for a stream whose servers are all away. Only those know its consumers.
-const fn while_offline(call: &ApiCall<'_>) -> AnswerRole {
+/// Role of the meta group's leader for a stream whose servers are all away. It knows only the names of its consumers,
+/// and these may be old: it neither deletes a consumer nor reports one as missing.
+const fn while_offline(call: &ApiCall<'_>, group: u64) -> AnswerRole {
     AnswerRole::Refuse(match call {
         ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerDelete { .. } | ApiCall::ConsumerPause { .. } => {
             errors::CONSUMER_OFFLINE
@@ -92,8 +95,9 @@ const fn while_offline(call: &ApiCall<'_>) -> AnswerRole {
         ApiCall::ConsumerCreate { .. } | ApiCall::ConsumerDurableCreate { .. } => {
             errors::INSUFFICIENT_RESOURCES
         }
-        ApiCall::StreamInfo { .. } | ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
-            errors::STREAM_OFFLINE
+        ApiCall::StreamInfo { .. } => errors::STREAM_OFFLINE,
+        ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
+            return AnswerRole::NameConsumers(group);
         }
         _ => return AnswerRole::Silent,
     })
@@ -123,6 +127,10 @@ impl ApiTask {
             AnswerRole::Refuse(error) => {
                 let later = Later::new(&self.account, &group, request, call.response());
                 after_leaders(&group, move || later.refuse(&error));
+            }
+            AnswerRole::NameConsumers(number) => {
+                let later = Later::new(&self.account, &group, request, call.response());
+                after_leaders(&group, move || later.offline_consumers(number));
             }
             AnswerRole::FromReplica(stream) => {
                 let Some(handed) = StreamCall::new(call) else {
@@ -166,7 +174,7 @@ impl ApiTask {
         match group.held.get(assigned.group) {
             Some(replica) if replica.leads() => AnswerRole::Answer,
             Some(replica) if replica.speaks_without_quorum() => without_quorum(call, &replica.stream),
-            _ if group.leads() && group.is_away(&assigned) => while_offline(call),
+            _ if group.leads() && group.is_away(&assigned) => while_offline(call, assigned.group),
             _ => AnswerRole::Silent,
         }
     }

@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::super::JetStream;
 use super::super::host::Host;
 use super::catching_up::{RemoteCopy, Wanted, lenders, saved};
+use super::consumer_names::ConsumerNames;
 use super::copies::Copies;
 use super::founding::Memory;
 use super::held::Held;
@@ -113,6 +114,8 @@ pub(crate) struct MetaGroup {
     applied: watch::Sender<u64>,
     /// Replicas that this server has.
     pub(crate) held: Held,
+    /// Names of consumers, for the time when their streams are offline.
+    pub(crate) consumer_names: Arc<ConsumerNames>,
     /// Its memory of members that come and go.
     pub(super) memory: Memory,
     /// Copies that other servers take.
@@ -171,6 +174,7 @@ impl MetaGroup {
             }),
             applied: watch::Sender::new(applied),
             held: Held::default(),
+            consumer_names: Arc::new(ConsumerNames::new()),
             memory: Memory::default(),
             copies: Copies::default(),
             lost_upto: AtomicU64::new(doubts_at),

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::super::JetStream;
 use super::comparing::Content;
+use super::consumer_names::Cursor;
 use super::founding::seen;
 use super::group::MetaGroup;
 use super::held::Replica;
@@ -139,6 +140,11 @@ pub(crate) enum Question {
         group: u64,
         /// Their names.
         names: Vec<String>,
+    },
+    /// Names of the consumers of streams that it leads, as far as they have changed: `News`.
+    ConsumerNames {
+        /// The last news that the asking server has.
+        since: Cursor,
     },
     /// Content of its replica of a stream: `Option<Content>`.
     Content {
@@ -340,6 +346,7 @@ impl MetaGroup {
                 request: (rest, body),
             } => to_vec(&self.answer_on_consumer(group, consumer, rest, body).await),
             Question::Consumers { group, names } => to_vec(&self.consumers_here(group, names).await),
+            Question::ConsumerNames { since } => to_vec(&self.news_of_consumers(since)),
             Question::Content { group } => to_vec(&self.content(group).await),
             Question::Room => to_vec(&(jetstream.store_max(), jetstream.memory_max())),
             Question::Sizes => to_vec(&self.sizes()),

@@ -52,6 +52,11 @@ pub trait Effects {
     /// Hands a stored message to a subscriber.
     fn deliver(&mut self, delivery: &Delivery<'_>) -> Handed;
 
+    /// Whether the receivers on `to` can take another delivery; a stream among them may be waiting for its disk.
+    fn has_room(&self, _to: &[u8]) -> bool {
+        true
+    }
+
     /// Sends a message made by the server: pub acks (`headers` empty), statuses (`payload` empty), replies to acks,
     /// republished messages, API answers sent late. `reply` is the reply subject shown to the receiver, if any.
     fn send(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed;

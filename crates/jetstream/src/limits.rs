@@ -22,6 +22,8 @@ pub const LONG_MESSAGES_MIN: u64 = 20_000;
 pub const IN_FLIGHT_ENTRIES_MAX: usize = 64;
 /// Size of entries that wait for the disk or a quorum, above which publishers wait too, bytes.
 pub const UNAPPLIED_BYTES_MAX: usize = 6 * 1024 * 1024;
+/// Size of consumers' changes that wait for the entry before them, above which acks and deliveries wait too, bytes.
+pub const UNLOGGED_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Default window in which message ids are remembered, nanoseconds.
 pub const DUPLICATE_WINDOW_NS: i64 = 120_000_000_000;

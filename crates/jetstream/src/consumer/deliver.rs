@@ -12,6 +12,8 @@ use crate::effect::{Delivery, Effects, Handed};
 
 /// Replay does not wait for gaps between messages that are shorter than this, nanoseconds.
 const REPLAY_GAP_NS: u64 = 1_000_000;
+/// Delay before a receiver without room is tried again, nanoseconds.
+const FULL_RECEIVER_NS: u64 = 2_000_000;
 
 /// A header block with nothing in it.
 const NO_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
@@ -220,6 +222,11 @@ impl Consumer {
         let to = request.map_or(self.config.deliver_subject.as_bytes(), |at| {
             &self.waiting[at].reply
         });
+        if !fx.has_room(to) {
+            self.hold_until = now.mono_ns.saturating_add(FULL_RECEIVER_NS);
+            self.rate_paid = self.config.rate_limit_bps > 0;
+            return false;
+        }
         let group = Some(self.config.deliver_group.as_bytes()).filter(|g| !g.is_empty());
         let delivery = Delivery {
             to,

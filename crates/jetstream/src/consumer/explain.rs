@@ -222,7 +222,7 @@ impl Consumer {
         })
     }
 
-    /// Replay speed or rate limit holds the next message back.
+    /// Replay speed, rate limit or a receiver without room holds the next message back.
     fn held_back(&self, now: Now) -> Option<Reason> {
         let left = self
             .hold_until
@@ -231,6 +231,8 @@ impl Consumer {
         let left = rounded(left);
         let why = if self.replaying {
             "the original times of messages hold"
+        } else if self.config.rate_limit_bps == 0 {
+            "a full stream that it delivers to holds"
         } else {
             "its rate limit holds"
         };

@@ -116,6 +116,8 @@ pub struct Consumer {
     pub(crate) queued: bool,
     /// Whether it is in the list of changed consumers.
     pub(crate) listed: bool,
+    /// Length of `deltas` that the sum over all consumers includes.
+    pub(crate) counted_bytes: usize,
     /// Lower bound of the first ack wait to expire, monotonic.
     pub(crate) next_due: u64,
     /// Key of this consumer in the ordered set of deadlines.
@@ -204,6 +206,7 @@ impl Consumer {
             runnable: false,
             queued: false,
             listed: false,
+            counted_bytes: 0,
             next_due: 0,
             registered: None,
             config,

@@ -70,6 +70,8 @@ pub struct Consumers {
     deadlines: BTreeSet<(u64, u32)>,
     runnable: VecDeque<u32>,
     dirty: Vec<u32>,
+    /// Size of the changes since they were last taken, bytes.
+    changed_bytes: usize,
     scratch: Scratch,
     /// Consumers created, updated or deleted since the driver last asked.
     changed: Vec<Changed>,

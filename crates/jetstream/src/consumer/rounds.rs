@@ -25,6 +25,8 @@ impl Consumers {
             consumer.listed = true;
             self.dirty.push(id);
         }
+        let counted = std::mem::replace(&mut consumer.counted_bytes, consumer.deltas.len());
+        self.changed_bytes += consumer.deltas.len().saturating_sub(counted);
         let deadline = consumer.deadline(now);
         if deadline != consumer.registered {
             if let Some(old) = consumer.registered {
@@ -122,15 +124,22 @@ impl Consumers {
         !self.dirty.is_empty()
     }
 
+    /// Size of the changes since the last [`Self::take_changes`], bytes.
+    pub(crate) fn changed_bytes(&self) -> usize {
+        if self.has_changes() { self.changed_bytes } else { 0 }
+    }
+
     /// Takes the changes, by consumer.
     pub fn take_changes(&mut self) -> Vec<(u32, Vec<u8>)> {
         let dirty = std::mem::take(&mut self.dirty);
+        self.changed_bytes = 0;
         dirty
             .into_iter()
             .filter_map(|id| {
                 let consumer = self.get_mut(id)?;
                 consumer.urgent = false;
                 consumer.listed = false;
+                consumer.counted_bytes = 0;
                 Some((id, std::mem::take(&mut consumer.deltas)))
             })
             .filter(|(_, changes)| !changes.is_empty())

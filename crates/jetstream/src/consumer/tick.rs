@@ -123,7 +123,8 @@ impl Consumer {
         let due = Some(self.next_due)
             .filter(|n| *n != u64::MAX)
             .map(|n| n.saturating_add(SLACK_NS));
-        let hold = Some(self.hold_until).filter(|h| *h > now.mono_ns);
+        // A hold that is over stays due, since only the timer makes the consumer run again.
+        let hold = Some(self.hold_until).filter(|h| *h > 0);
         let pause = self.paused_until.map(|t| {
             let left = u64::try_from(t.0.saturating_sub(now.wall_ns)).unwrap_or(0);
             now.mono_ns.saturating_add(left)

@@ -14,6 +14,7 @@ use crate::clock::Now;
 use crate::command::{Command, push_range};
 use crate::consumer::{Acked, reset_change};
 use crate::effect::Effects;
+use crate::limits::UNLOGGED_BYTES_MAX;
 use crate::stream::value;
 
 /// Messages that expire in one entry.
@@ -117,6 +118,10 @@ impl StreamGroup {
     /// Lets consumers deliver at most `budget` messages. Returns whether there is more.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
         if self.is_following() && (self.consumers.is_empty() || !self.is_heard(now)) {
+            return false;
+        }
+        // Each delivery adds a change. The commit that frees the way for these changes leads to another run.
+        if self.consumers.changed_bytes() > UNLOGGED_BYTES_MAX {
             return false;
         }
         let mut let_go = Vec::new();

@@ -17,6 +17,10 @@ const CHANGES_DELAY_NS: u64 = 10_000_000;
 pub(super) const REPLICA_CHANGES_DELAY_NS: u64 = 50_000_000;
 /// Time until a removal that the log refused is proposed again, nanoseconds.
 const AGAIN_DELAY_NS: u64 = 1_000_000_000;
+/// Memory of an entry beside its content, bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 512;
+/// Memory assumed for an ack that waits for its confirmation, bytes.
+const ANSWER_BYTES: usize = 256;
 
 /// Consumer and sequence of a reset.
 fn started_over(command: &Command) -> Option<(u32, u64)> {
@@ -40,11 +44,23 @@ impl StreamGroup {
     pub fn unapplied_bytes(&self) -> usize {
         let flying = self.in_flight.iter().map(|(_, body, waits)| (body, waits));
         let closed = self.closed.iter().map(|(body, waits)| (body, waits));
-        let size = |(body, waits): (&EntryBody, &Waits)| match body {
-            EntryBody::Messages(batch) => batch.body.len() + waits.replies.len(),
-            EntryBody::Command(bytes) => bytes.len() + waits.replies.len(),
+        let acks = |waits: &Waits| waits.replies.len() + size_of_val(waits.acks.as_slice());
+        let size = |(body, waits): (&EntryBody, &Waits)| {
+            let content = match body {
+                EntryBody::Messages(batch) => batch.body.len(),
+                EntryBody::Command(bytes) => bytes.len(),
+            };
+            ENTRY_OVERHEAD_BYTES + content + acks(waits)
         };
-        self.batch.bytes() + self.open.replies.len() + flying.chain(closed).map(size).sum::<usize>()
+        self.batch.bytes() + acks(&self.open) + flying.chain(closed).map(size).sum::<usize>()
+    }
+
+    /// Memory of consumers' changes and confirmations that wait for the next entry, bytes. Clients that acknowledge should
+    /// wait while it exceeds [`UNLOGGED_BYTES_MAX`](crate::limits::UNLOGGED_BYTES_MAX).
+    #[must_use]
+    pub fn unlogged_bytes(&self) -> usize {
+        let served = self.replica.as_ref().map_or(0, |r| r.served.unconfirmed());
+        self.consumers.changed_bytes() + (self.answers.len() + served) * ANSWER_BYTES
     }
 
     /// The next proposal to the log, if there is any.

@@ -121,6 +121,11 @@ impl Served {
         self.answers.extend(reply.map(|reply| (id, reply.to_vec())));
     }
 
+    /// Number of confirmations that wait for the next report.
+    pub(super) const fn unconfirmed(&self) -> usize {
+        self.answers.len()
+    }
+
     fn is_urgent(&self) -> bool {
         !self.let_go.is_empty() || !self.abandoned.is_empty() || !self.answers.is_empty()
     }

@@ -1,5 +1,6 @@
 //! A group over a real store, driven by hand: what is published, delivered, acknowledged, and what a restart keeps.
 
+mod backlog;
 mod consume;
 mod explain;
 mod finished;
@@ -52,6 +53,8 @@ pub(super) struct Recorder {
     /// Content of each advisory.
     pub(super) advised: Vec<String>,
     pub(super) deaf: BTreeSet<String>,
+    /// Subjects whose receivers have no room.
+    pub(super) full: BTreeSet<String>,
     seed: u64,
 }
 
@@ -79,6 +82,10 @@ impl Effects for Recorder {
     fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed {
         self.sent.push((text(to), text(headers) + &text(payload)));
         Handed::Taken { bytes: 0 }
+    }
+
+    fn has_room(&self, to: &[u8]) -> bool {
+        !self.full.contains(&text(to))
     }
 
     fn flush(&mut self) {

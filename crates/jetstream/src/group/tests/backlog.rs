@@ -1,0 +1,91 @@
+//! Memory that piles up while the log or a receiver takes nothing: it is counted, and consumers pause.
+
+use natterjack_jsapi::ack::AckSubject;
+
+use super::{SECOND, World};
+use crate::limits::UNLOGGED_BYTES_MAX;
+use crate::stream::Incoming;
+
+/// Creates a push consumer with a subscriber on `to`.
+fn pushing(world: &mut World, to: &str) -> u32 {
+    let id = world.consumer(to, |config| config.deliver_subject = to.into());
+    world.group.consumers().on_interest(id, world.now, true);
+    id
+}
+
+/// Answers the delivery with ack subject `reply`, and writes nothing.
+fn answer(world: &mut World, id: u32, reply: &str, body: &[u8], confirm: Option<&[u8]>) {
+    let ack = AckSubject::parse(reply.as_bytes()).unwrap();
+    let now = world.now;
+    world.group.on_ack(id, now, &ack, (body, confirm), &mut world.fx);
+}
+
+#[test]
+fn acks_of_duplicates_count_as_unapplied() {
+    let mut world = World::new(|_| {});
+    let message = Incoming {
+        subject: b"s.a",
+        reply: Some(b"r"),
+        headers: b"NATS/1.0\r\nNats-Msg-Id: 1\r\n\r\n",
+        payload: b"",
+    };
+    for _ in 0..1_000 {
+        world.group.publish(world.now, &message, &mut world.fx);
+    }
+    assert!(world.group.unapplied_bytes() > 1_000 * size_of::<(usize, u64)>());
+    world.settle();
+    assert_eq!(world.group.unapplied_bytes(), 0);
+}
+
+#[test]
+fn confirmations_count_as_unlogged() {
+    let mut world = World::new(|_| {});
+    let id = pushing(&mut world, "to");
+    world.publish("s.a", "1");
+    let reply = world.fx.deliveries.remove(0).2;
+    for _ in 0..20_000 {
+        answer(&mut world, id, &reply, b"+ACK", Some(b"confirm"));
+    }
+    assert!(world.group.unlogged_bytes() > UNLOGGED_BYTES_MAX);
+    world.settle();
+    assert_eq!(world.group.unlogged_bytes(), 0);
+    assert_eq!(world.fx.sent.len(), 20_000);
+}
+
+#[test]
+fn deliveries_pause_until_their_changes_are_logged() {
+    // Large sequences make large changes.
+    let mut world = World::new(|config| config.first_seq = 1 << 56);
+    pushing(&mut world, "to");
+    world.publish("s.a", "1");
+    while world.fx.deliveries.pop().is_some() {
+        assert!(world.group.unlogged_bytes() < 2 * UNLOGGED_BYTES_MAX);
+        world.now = world.now.plus(60 * SECOND);
+        world.group.on_tick(world.now, &mut world.fx);
+        world.group.run(world.now, &mut world.fx, 1);
+    }
+    assert!(world.group.unlogged_bytes() > UNLOGGED_BYTES_MAX);
+    world.settle();
+    world.pass(SECOND);
+    assert_eq!(world.take_deliveries(), ["1"]);
+}
+
+#[test]
+fn a_full_receiver_holds_only_its_consumer() {
+    let mut world = World::new(|_| {});
+    let held = pushing(&mut world, "full");
+    pushing(&mut world, "free");
+    world.publish("s.a", "1");
+    let first = world.fx.deliveries.iter().find(|d| d.0 == "full");
+    let reply = first.unwrap().2.clone();
+    world.take_deliveries();
+    world.fx.full.insert("full".into());
+    world.publish("s.a", "2");
+    assert_eq!(world.take_deliveries(), ["2"]);
+    world.fx.full.clear();
+    // An event between the end of the hold and its timer must not cancel that timer.
+    world.now = world.now.plus(SECOND);
+    answer(&mut world, held, &reply, b"+WPI", None);
+    world.pass(0);
+    assert_eq!(world.take_deliveries(), ["2"]);
+}

@@ -220,6 +220,11 @@ pub trait MsgStore: Send + Debug {
     /// Whether messages arrive faster than they are copied to segments: the owner should pause, and run upkeep
     /// meanwhile. False while copying fails, since the journal has everything.
     fn is_behind(&self) -> bool;
+    /// Size of the messages that stay in memory because copying to segments fails, bytes. Zero on a full disk, where the
+    /// journal refuses further messages.
+    fn stuck_bytes(&self) -> u64 {
+        0
+    }
     /// Makes a checkpoint of everything up to `applied` and the owner's state, in the background.
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes);
     /// Index of the last durable checkpoint. A replica gives 0 from a [truncation](Self::truncate) until a later

@@ -4,6 +4,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use natterjack_store::{AppendError, Completion, LogBody, LogId, LogIndex, LogRecord, MemberLog};
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ pub struct JournalLog {
     log: MemberLog,
     /// Locked while a vote is written, so that the last one counts.
     kept: Mutex<Kept>,
+    /// Size of the entries that wait for the disk, bytes.
+    unsynced: Arc<AtomicUsize>,
 }
 
 const fn id(at: Position) -> LogId {
@@ -94,7 +97,11 @@ impl JournalLog {
         };
         let kept = Mutex::new(Kept { vote, doubts });
         let is_emptied = is_alone && log.damage().is_some() && log.last().is_none();
-        let opened = Arc::new(Self { log, kept });
+        let opened = Arc::new(Self {
+            log,
+            kept,
+            unsynced: Arc::default(),
+        });
         if is_emptied {
             // The member has to form its group again, which one with a vote cannot.
             opened.keep(|kept| kept.vote = None, Box::new(|_| ()));
@@ -126,6 +133,12 @@ impl JournalLog {
         self.log.keep_vote(bytes.into(), completion(done));
     }
 
+    /// Size of the entries that wait for this server's disk, bytes. A quorum of others commits a leader's entries without it.
+    #[must_use]
+    pub fn unsynced_bytes(&self) -> usize {
+        self.unsynced.load(Ordering::Relaxed)
+    }
+
     /// The log in the store, for checkpoints of groups without messages and the journal's state.
     #[must_use]
     pub const fn log(&self) -> &MemberLog {
@@ -147,8 +160,15 @@ impl LogStorage for JournalLog {
     }
 
     fn append(&self, entries: Vec<Record>, done: Done) {
-        let records = entries.into_iter().map(to_store).collect();
-        self.log.append(records, completion(done));
+        let records: Vec<LogRecord> = entries.into_iter().map(to_store).collect();
+        let bytes: usize = records.iter().map(|record| record.body.len()).sum();
+        let unsynced = Arc::clone(&self.unsynced);
+        unsynced.fetch_add(bytes, Ordering::Relaxed);
+        let counted = move |outcome: Result<(), AppendError>| {
+            unsynced.fetch_sub(bytes, Ordering::Relaxed);
+            done(outcome.map_err(io::Error::other));
+        };
+        self.log.append(records, Box::new(counted));
     }
 
     fn vote(&self, vote: Vote, done: Done) {

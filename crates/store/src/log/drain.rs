@@ -377,6 +377,12 @@ impl StreamLog {
         first.is_some_and(|job| job.outcome.is_some() && !job.failed.load(Ordering::Relaxed))
     }
 
+    /// Whether the last attempt to copy the front of the tail has failed.
+    pub(super) fn has_failed_copy(&self) -> bool {
+        let first = self.jobs.draining.front();
+        first.is_some_and(|job| job.failed.load(Ordering::Relaxed))
+    }
+
     /// Installs copied parts of the tail, and repeats failed ones.
     fn collect_drained(&mut self, now_ns: i64) {
         self.forget_deleted();

@@ -350,6 +350,11 @@ impl MsgStore for StreamLog {
         self.pin(applied, owner_state)
     }
 
+    fn stuck_bytes(&self) -> u64 {
+        let is_stuck = self.has_failed_copy() && !self.context.journal.is_out_of_space();
+        if is_stuck { self.uncopied.bytes() } else { 0 }
+    }
+
     fn is_verified(&self) -> bool {
         self.verify.was_done()
     }

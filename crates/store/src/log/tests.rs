@@ -635,6 +635,26 @@ fn overload_lasts_until_the_tail_is_copied() {
 }
 
 #[test]
+fn a_tail_is_stuck_until_its_copy_succeeds() {
+    let mut run = Run::sized(Storage::File, SEGMENT_BYTES);
+    run.store.flush();
+    // A file in place of the folder makes each write of a segment fail.
+    let folder = crate::stream_folder(&run.path, GroupId(1));
+    let aside = folder.with_extension("aside");
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::rename(&folder, &aside).unwrap();
+    std::fs::write(&folder, "").unwrap();
+    append_large(&mut run, 2_000, 1000);
+    run.maintain(&Step::Upkeep);
+    assert!(run.log.stuck_bytes() >= 2_000_000);
+    std::fs::remove_file(&folder).unwrap();
+    std::fs::rename(&aside, &folder).unwrap();
+    run.maintain(&Step::Upkeep);
+    assert_eq!(run.log.stuck_bytes(), 0);
+    run.store.shutdown();
+}
+
+#[test]
 fn a_place_that_is_filled_again_is_not_removed() {
     let append = |count| Step::Append(vec![(0, 30); count]);
     let mut run = Run::new(Storage::File, NO_ROOM);

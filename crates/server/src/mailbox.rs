@@ -2,14 +2,18 @@
 //! item and then wait in their own task: nothing that was accepted from a socket is dropped.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::clock;
+
 /// A producer that was notified in vain looks again after this.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// Time without progress after which a full gate counts as stalled, nanoseconds.
+const STALL_NS: u64 = 1_000_000_000;
 
 /// Tells producers when to wait.
 #[derive(Debug)]
@@ -18,24 +22,95 @@ pub(crate) struct Gate {
     limit: usize,
     opened: Notify,
     closed: AtomicBool,
+    /// When a producer first found it full since its bytes last fell, nanoseconds; 0 if none has.
+    full_since: AtomicU64,
+    /// Whether its owner refuses input beyond a further bound, so that producers may pass it.
+    sheds: bool,
+}
+
+/// Bytes that count at a gate until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    gate: Arc<Gate>,
+    bytes: usize,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.gate.free(self.bytes);
+    }
 }
 
 impl Gate {
     /// An open gate that closes beyond `limit` bytes.
     pub(crate) fn new(limit: usize) -> Arc<Self> {
+        Self::with(limit, false)
+    }
+
+    /// The same for an owner that refuses input beyond a further bound.
+    pub(crate) fn shedding(limit: usize) -> Arc<Self> {
+        Self::with(limit, true)
+    }
+
+    fn with(limit: usize, sheds: bool) -> Arc<Self> {
         Arc::new(Self {
             bytes: AtomicUsize::new(0),
             limit,
             opened: Notify::new(),
             closed: AtomicBool::new(false),
+            full_since: AtomicU64::new(0),
+            sheds,
         })
     }
 
     /// Sets the bytes of a gate that belongs to no mailbox.
     pub(crate) fn set(&self, bytes: usize) {
-        if self.bytes.swap(bytes, Ordering::Relaxed) > self.limit && bytes <= self.limit {
-            self.opened.notify_waiters();
+        self.changed(self.bytes.swap(bytes, Ordering::Relaxed), bytes);
+    }
+
+    /// Counts `bytes` that wait outside a mailbox.
+    pub(crate) fn claim(self: &Arc<Self>, bytes: usize) -> Claim {
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        Claim {
+            gate: Arc::clone(self),
+            bytes,
         }
+    }
+
+    fn free(&self, bytes: usize) {
+        let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.changed(before, before - bytes);
+    }
+
+    fn changed(&self, before: usize, after: usize) {
+        if before > self.limit && after < before {
+            self.full_since.store(0, Ordering::Relaxed);
+            if after <= self.limit {
+                self.opened.notify_waiters();
+            }
+        }
+    }
+
+    /// Size of all that waits, bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether it is full, and has made no progress for a while since a producer first asked this.
+    pub(crate) fn is_stalled(&self) -> bool {
+        if !self.is_full() {
+            return false;
+        }
+        let now = clock::mono();
+        let first = self
+            .full_since
+            .compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
+        first.is_err_and(|since| now.saturating_sub(since) > STALL_NS)
+    }
+
+    /// Whether a producer that carries the messages of many clients should stop waiting.
+    pub(crate) fn may_be_passed(&self) -> bool {
+        self.sheds && self.is_stalled()
     }
 
     /// Whether producers should wait.
@@ -69,10 +144,15 @@ pub(crate) struct Mailbox<P> {
 impl<P: Pile> Mailbox<P> {
     /// An empty mailbox whose producers wait beyond `limit` bytes.
     pub(crate) fn new(limit: usize) -> Self {
+        Self::behind(Gate::new(limit))
+    }
+
+    /// An empty mailbox whose producers wait at `gate`.
+    pub(crate) fn behind(gate: Arc<Gate>) -> Self {
         Self {
             pile: Mutex::new(P::default()),
             arrived: Notify::new(),
-            gate: Gate::new(limit),
+            gate,
         }
     }
 
@@ -110,10 +190,7 @@ impl<P: Pile> Mailbox<P> {
 
     /// The taken items have been dealt with: `bytes` are free again.
     pub(crate) fn settle(&self, bytes: usize) {
-        let before = self.gate.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        if before > self.gate.limit && before - bytes <= self.gate.limit {
-            self.gate.opened.notify_waiters();
-        }
+        self.gate.free(bytes);
     }
 
     /// Closes the mailbox: drops waiting and later items, and lets producers go on.
@@ -169,6 +246,28 @@ mod tests {
         let (waits_still, after) = put();
         assert!(waits && !waits_still && !mailbox.gate.is_full());
         assert!(before.recv().is_err() && after.recv().is_err());
+    }
+
+    #[test]
+    fn a_claim_counts_until_it_is_dropped() {
+        let gate = Gate::new(10);
+        let (first, _second) = (gate.claim(6), gate.claim(6));
+        assert!(gate.is_full());
+        drop(first);
+        assert_eq!((gate.is_full(), gate.bytes()), (false, 6));
+    }
+
+    #[test]
+    fn only_progress_restarts_the_time_of_a_stall() {
+        let gate = Gate::shedding(10);
+        let since = || gate.full_since.load(Ordering::Relaxed);
+        gate.set(20);
+        gate.full_since.store(1, Ordering::Relaxed);
+        gate.set(30);
+        assert_eq!(since(), 1);
+        gate.set(29);
+        assert_eq!(since(), 0);
+        assert!(!gate.may_be_passed());
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::clock;
 use crate::conn::io::s2::Level;
 use crate::conn::keepalive::{Due, Keepalive};
 use crate::conn::write::{Flushed, LINE_END, Parts, Queued, SHARE_BYTES_MIN};
-use crate::conn::{CloseReason, Conn};
+use crate::conn::{CloseReason, Conn, held};
 use crate::router::lane::{Count, Lane};
 use crate::router::message::{Routed, Via};
 
@@ -393,10 +393,16 @@ async fn on_ready(speaker: &mut impl Speaker, ready: Ready) {
             parse(speaker);
         }
         settle(speaker);
-        // A stream that is full holds the connection up, as it holds up its publishers.
+        // A stream that is full holds the connection up, as it holds up its publishers. One that has stalled does not,
+        // since all other traffic would stall with it.
         let gates: Vec<_> = speaker.lanes().filter_map(|lane| lane.gate.take()).collect();
         for gate in gates {
-            gate.wait().await;
+            let conn = Arc::clone(&speaker.link().conn);
+            let gives_up = || {
+                speaker.link().on_time();
+                gate.may_be_passed()
+            };
+            held::wait_at(&conn, &gate, gives_up).await;
         }
         let conn = &speaker.link().conn;
         match read {

@@ -197,9 +197,7 @@ impl Guest {
                 let _either = timeout(STALL_MAX, drained).await;
             }
         }
-        if let Some(gate) = self.session.lane.gate.take() {
-            gate.wait().await;
-        }
+        self.session.wait_for_room().await;
     }
 
     /// Removes the connection from its account and the server.

@@ -136,6 +136,11 @@ impl Io {
         self.with(TcpStream::local_addr).ok()
     }
 
+    /// Whether the socket has an error, such as a reset by the other side.
+    pub(crate) fn has_failed(&self) -> bool {
+        !matches!(self.with(TcpStream::take_error), Ok(None))
+    }
+
     /// Waits until the socket is ready for `interest`.
     pub(crate) async fn ready(&self, mut interest: Interest) -> io::Result<Ready> {
         let stream = self.stream.load_full().ok_or_else(gone)?;

@@ -11,6 +11,7 @@ mod counts;
 mod departure;
 pub(crate) mod greeting;
 pub(crate) mod guest;
+pub(crate) mod held;
 pub(crate) mod io;
 pub(crate) mod keepalive;
 mod login;

@@ -233,9 +233,7 @@ impl Task {
                 self.report_stall(since.elapsed());
             }
         }
-        if let Some(gate) = self.session.lane.gate.take() {
-            gate.wait().await;
-        }
+        self.session.wait_for_room().await;
     }
 
     /// Whether the client is in the middle of an operation that is too large. nats-server ends such a connection by a reset,

@@ -167,9 +167,8 @@ impl Inbox {
                 reply: message.reply,
                 ..Routed::default()
             };
-            let kept = self.keep(&reply);
+            self.refuse(&reply, limit);
             self.bytes += rest - weight(&reply);
-            self.items.push(Item::Refused(Refused { kept, limit }));
             return;
         }
         if self.messages == 0 {
@@ -179,6 +178,12 @@ impl Inbox {
         self.message_bytes += bytes;
         let kept = self.keep(message);
         self.items.push(Item::Publish(kept));
+    }
+
+    /// Adds the refusal of a message, of which `reply` has only the reply subject.
+    pub(super) fn refuse(&mut self, reply: &Routed<'_>, limit: &'static str) {
+        let kept = self.keep(reply);
+        self.items.push(Item::Refused(Refused { kept, limit }));
     }
 
     /// A message that was kept.

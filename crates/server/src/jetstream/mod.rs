@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 mod api;
+mod backlog;
 mod backup;
 mod configs;
 pub(crate) mod domain;

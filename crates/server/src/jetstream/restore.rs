@@ -29,6 +29,8 @@ const CHUNKS_BYTES_MAX: usize = 16 * 1024 * 1024;
 const STAGED: &str = "restore-";
 /// Messages restored at a time.
 const TAKE_MAX: usize = 256;
+/// Their size, unless a single message is larger, bytes.
+const TAKE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Received chunks.
 #[derive(Debug, Default)]
@@ -137,12 +139,13 @@ pub(super) fn remove_strays(folder: &Path) {
 
 /// Reads the next entries of an archive.
 fn some_entries(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, ApiError> {
-    let mut entries = Vec::new();
-    while entries.len() < TAKE_MAX {
-        match unpacker.next_entry().map_err(errors::stream_restore)? {
-            Some(entry) => entries.push(entry),
-            None => break,
-        }
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    while entries.len() < TAKE_MAX
+        && bytes < TAKE_BYTES_MAX
+        && let Some(entry) = unpacker.next_entry().map_err(errors::stream_restore)?
+    {
+        bytes += entry.headers.len() + entry.payload.len();
+        entries.push(entry);
     }
     Ok(entries)
 }
@@ -222,6 +225,8 @@ pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
 
 pub(super) async fn take_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>) -> Result<(), ApiError> {
     while !messages.is_empty() {
+        // Each gap closes the batch, so a full batch alone is no sign of a backlog.
+        stream.backlog.wait().await;
         let rest = ask(stream, move |task| {
             let mut taken = 0;
             while taken < messages.len() && !task.group.batch_is_full() {

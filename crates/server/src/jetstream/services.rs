@@ -22,6 +22,9 @@ use crate::router::sub::{Service, Sub, SubRef, Target};
 const DIRECT_QUEUE: &[u8] = b"_sys_";
 
 fn put(stream: &Stream, message: &Routed<'_>, lane: &mut Lane, item: fn(BufferedMessage) -> Item) {
+    if stream.sheds_request(message) {
+        return;
+    }
     let full = stream.inbox.push(weight(message), |inbox: &mut Inbox| {
         let kept = inbox.keep(message);
         inbox.items.push(item(kept));
@@ -33,14 +36,12 @@ fn put(stream: &Stream, message: &Routed<'_>, lane: &mut Lane, item: fn(Buffered
 
 /// Puts a published message into the stream's inbox.
 pub(super) fn publish(stream: &Stream, message: &Routed<'_>, lane: &mut Lane) {
-    let full = stream.inbox.push(weight(message), |inbox: &mut Inbox| {
-        inbox.take_in(message, stream.room);
-    });
-    if full {
-        lane.wait_at(&stream.inbox.gate);
-    } else if stream.unapplied.is_full() {
-        lane.wait_at(&stream.unapplied);
+    if !stream.sheds_message(message) {
+        stream.inbox.push(weight(message), |inbox: &mut Inbox| {
+            inbox.take_in(message, stream.room);
+        });
     }
+    stream.hold_publisher(lane);
 }
 
 /// Subscription to the stream's subjects.
@@ -111,15 +112,23 @@ impl Service for ForConsumer {
         if found.is_none()
             && self.stream.serves()
             && let Some(reply) = message.reply
+            && !self.stream.sheds_request(message)
             && needs_refusal(message, lane)
         {
             let (subject, reply) = (message.subject.to_vec(), reply.to_vec());
             let (name, is_ack) = (String::from_utf8_lossy(name).into_owned(), self.acks);
-            self.stream
-                .call(move |task| task.refuse_without_consumer(&subject, &reply, &name, is_ack));
+            let claim = self.stream.claim(message, lane);
+            self.stream.call(move |task| {
+                task.refuse_without_consumer(&subject, &reply, &name, is_ack);
+                drop(claim);
+            });
         }
         if !found.is_some_and(|named| named.is_here) {
             return false;
+        }
+        let unlogged = &self.stream.backlog.unlogged;
+        if self.acks && unlogged.is_full() {
+            lane.wait_at(unlogged);
         }
         put(&self.stream, message, lane, self.item);
         true
@@ -137,8 +146,8 @@ struct Direct {
 }
 
 impl Service for Direct {
-    fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
-        let Some(reply) = message.reply else {
+    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+        let Some(reply) = message.reply.filter(|_| !self.stream.sheds_request(message)) else {
             return true;
         };
         // Another server cannot pass the request on to the next member.
@@ -148,12 +157,14 @@ impl Service for Direct {
         let subject = message.subject.get(self.prefix..).unwrap_or_default();
         let (reply, subject, body) = (reply.to_vec(), subject.to_vec(), message.payload().to_vec());
         let is_known = has_api_level(message.headers());
+        let claim = self.stream.claim(message, lane);
         let read = move |task: &mut StreamTask| {
             if is_known {
                 task.get_direct(&reply, &subject, &body);
             } else {
                 task.refuse_level(&reply);
             }
+            drop(claim);
         };
         self.stream.call(move |task| task.read_current(read));
         true

@@ -318,8 +318,11 @@ impl SourceTask<'_> {
                 return Some(());
             };
             taken = now_taken;
-            owed.tell(wire, &source, safe);
-            let wait = if owed.unsynced.is_empty() {
+            // Without answers to flow control the origin pauses.
+            if self.stream.backlog.full_gate().is_none() {
+                owed.tell(wire, &source, safe);
+            }
+            let wait = if owed.unsynced.is_empty() && owed.asked.is_empty() {
                 LOOK_EVERY
             } else {
                 SETTLE

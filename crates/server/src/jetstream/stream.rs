@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use natterjack_jetstream::SeenConsumer;
 use natterjack_jetstream::consumer::{Consumers, Reason};
-use natterjack_jetstream::limits::UNAPPLIED_BYTES_MAX;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerInfo;
@@ -17,6 +16,7 @@ use natterjack_store::GroupId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, oneshot};
 
+use super::backlog::Backlog;
 use super::inbox::{Call, Inbox, Item, Room};
 use super::stream_task::StreamTask;
 use crate::account::Watcher;
@@ -56,8 +56,7 @@ pub(crate) struct Stream {
     /// Whether other servers serve some of its consumers.
     pub(super) has_away: AtomicBool,
     pub(super) inbox: Mailbox<Inbox>,
-    /// Has publishers wait while many messages wait for the disk or a quorum.
-    pub(super) unapplied: Arc<Gate>,
+    pub(super) backlog: Backlog,
     pub(super) room: Room,
     pub(super) subs: Mutex<Vec<Arc<Sub>>>,
     /// State after the task's last round.
@@ -105,8 +104,8 @@ impl Stream {
             consumers: RwLock::default(),
             has_new_names: AtomicBool::new(false),
             has_away: AtomicBool::new(false),
-            inbox: Mailbox::new(INBOX_BYTES),
-            unapplied: Gate::new(UNAPPLIED_BYTES_MAX),
+            inbox: Mailbox::behind(Gate::shedding(INBOX_BYTES)),
+            backlog: Backlog::default(),
             room,
             subs: Mutex::default(),
             state: Mutex::default(),

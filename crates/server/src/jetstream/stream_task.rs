@@ -1,6 +1,7 @@
 //! A stream's task, the only one that changes the stream. Each round takes all queued events, decides in order, lets
 //! consumers deliver, and writes and flushes once. Entries become durable while the next round gathers.
 
+mod backlog;
 mod checkpoints;
 mod copied;
 mod creations;
@@ -153,7 +154,7 @@ impl StreamTask {
             let _either = timeout(wait, self.stream.inbox.arrived()).await;
         }
         self.stream.inbox.close();
-        self.stream.unapplied.set(0);
+        self.stream.backlog.open();
         // A change of role may have subscribed again since the request to end.
         super::services::silence(&self.stream, &self.wire.lane.account);
         let Self {
@@ -208,7 +209,7 @@ impl StreamTask {
         }
         inbox.items = items;
         inbox.clear();
-        self.stream.unapplied.set(self.group.unapplied_bytes());
+        self.note_backlog();
         self.stream.inbox.settle(bytes);
         if self.deadline_ns(now).is_some_and(|at| at <= now.mono_ns) {
             self.group.on_tick(now, &mut self.wire);
@@ -220,7 +221,7 @@ impl StreamTask {
         let is_held_back = self.group.store().is_behind();
         self.pump(now);
         // The log may have refused proposals.
-        self.stream.unapplied.set(self.group.unapplied_bytes());
+        self.note_backlog();
         if published > 0 {
             self.stream.published.fetch_add(published, Ordering::Relaxed);
         }

@@ -25,6 +25,11 @@ struct Copied {
 
 /// Hands a traced message to `stream` once this task has finished its part of the trace.
 pub(super) fn take(stream: &Arc<Stream>, message: &Routed<'_>, lane: &mut Lane) -> bool {
+    stream.hold_publisher(lane);
+    if stream.sheds_message(message) {
+        return true;
+    }
+    let claim = stream.claim(message, lane);
     let Some(trace) = lane.trace.as_mut() else {
         return false;
     };
@@ -36,7 +41,10 @@ pub(super) fn take(stream: &Arc<Stream>, message: &Routed<'_>, lane: &mut Lane) 
     };
     let stream = Arc::clone(stream);
     trace.later = Some(Box::new(move |trace| {
-        stream.call(move |task| publish(task, &copied, trace));
+        stream.call(move |task| {
+            publish(task, &copied, trace);
+            drop(claim);
+        });
     }));
     true
 }

@@ -115,6 +115,7 @@ pub(super) fn follow(stream: &Arc<Stream>, account: &JsAccount) {
 async fn run(stream: Arc<Stream>, account: Arc<JsAccount>, key: String) {
     let mut last: Option<ApiCall> = None;
     loop {
+        stream.backlog.wait().await;
         let wanted = key.clone();
         let next = stream.ask(move |task| task.ask_upstream(&wanted)).await;
         match next {

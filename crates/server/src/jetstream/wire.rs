@@ -10,9 +10,13 @@ use natterjack_jsapi::{ApiError, errors};
 use super::host::Host;
 use super::timings::Stopwatch;
 use crate::account::Account;
+use crate::mailbox::Gate;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::{clock, log};
+
+/// Most deliver subjects that wait for a gate. With that many, all consumers of the stream wait.
+const HELD_MAX: usize = 64;
 
 /// Sends a stream's messages.
 #[derive(Debug)]
@@ -20,6 +24,8 @@ pub(super) struct Wire {
     pub(super) host: Arc<dyn Host>,
     pub(super) lane: Lane,
     body: Vec<u8>,
+    /// Subjects whose last delivery found a gate full, with that gate.
+    held: Vec<(Box<[u8]>, Arc<Gate>)>,
     pub(super) stopwatch: Stopwatch,
 }
 
@@ -29,6 +35,7 @@ impl Wire {
             host: Arc::clone(host),
             lane: Arc::clone(host).lane(account),
             body: Vec::new(),
+            held: Vec::new(),
             stopwatch: Stopwatch::default(),
         }
     }
@@ -89,14 +96,25 @@ impl Effects for Wire {
             message.body = &body;
         }
         let bytes = message.body.len();
+        let earlier = self.lane.gate.take();
         // The deliver group decides about interest; but as with any publish, all subscribers get the message.
         let taken = self.lane.route_to(delivery.to, None, &message);
         self.body = body;
+        let gate = std::mem::replace(&mut self.lane.gate, earlier);
+        self.held.retain(|(_, gate)| gate.is_full());
+        if let Some(gate) = gate.filter(|gate| gate.is_full()) {
+            self.held.push((delivery.to.into(), gate));
+        }
         if taken {
             Handed::Taken { bytes }
         } else {
             Handed::NoInterest
         }
+    }
+
+    fn has_room(&self, to: &[u8]) -> bool {
+        let mut full = self.held.iter().filter(|(_, gate)| gate.is_full());
+        full.clone().count() < HELD_MAX && !full.any(|(subject, _)| **subject == *to)
     }
 
     fn send(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed {

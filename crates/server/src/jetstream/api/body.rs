@@ -67,7 +67,7 @@ impl Request {
 
     /// Bytes, as the mailbox counts them.
     pub(super) const fn weight(&self) -> usize {
-        self.body.len() + 256
+        self.rest.len() + self.reply.len() + self.body.len() + 256
     }
 
     /// Whether the body is empty or an object without fields.

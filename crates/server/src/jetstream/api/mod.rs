@@ -41,7 +41,7 @@ use super::stream::Stream;
 use super::stream_task::StreamTask;
 use super::wire::Wire;
 use crate::conn::Conn;
-use crate::mailbox::Mailbox;
+use crate::mailbox::{Claim, Mailbox};
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::Service;
@@ -49,7 +49,7 @@ use crate::spawn::aside;
 
 /// Calls that only a stream's own subscriptions answer.
 const SERVED_ELSEWHERE: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
-/// Bytes of queued requests from which their publishers have to wait.
+/// Bytes of unanswered requests from which their publishers have to wait.
 const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// One request.
@@ -69,6 +69,8 @@ pub(super) struct Request {
     from: Option<Arc<Conn>>,
     /// Cluster of the client, if it is another one.
     cluster: Option<String>,
+    /// Counts it at the API's gate while any task keeps a copy.
+    claim: Option<Arc<Claim>>,
 }
 
 impl Request {
@@ -82,6 +84,7 @@ impl Request {
             identity: None,
             from: None,
             cluster: None,
+            claim: None,
         }
     }
 }
@@ -127,6 +130,7 @@ impl Service for Api {
             identity: identity(message.headers()),
             from: message.from.cloned(),
             cluster: lane.cluster_of(message),
+            claim: None,
         };
         let mut dropped = queue::Dropped::default();
         let full = self.mailbox.push(request.weight(), |requests| {
@@ -153,18 +157,18 @@ pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<Requests
         mailbox.arrived().await;
         mailbox.take(&mut requests);
         for waiting in requests.drain() {
-            let bytes = match waiting {
-                Waiting::Call(request) => {
+            match waiting {
+                Waiting::Call(mut request) => {
+                    request.claim = Some(Arc::new(mailbox.gate.claim(request.weight())));
+                    mailbox.settle(request.weight());
                     task.serve(&request).await;
-                    request.weight()
                 }
                 Waiting::PendingPublish(pending) => {
                     let bytes = pending.bytes();
                     task.create_stream_for(pending).await;
-                    bytes
+                    mailbox.settle(bytes);
                 }
-            };
-            mailbox.settle(bytes);
+            }
         }
         task.wire.lane.flush();
     }

@@ -173,6 +173,7 @@ mod tests {
             identity: None,
             from: None,
             cluster: None,
+            claim: None,
         }
     }
 

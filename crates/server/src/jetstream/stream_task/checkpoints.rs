@@ -37,6 +37,7 @@ impl StreamTask {
         self.upkeep_at = now.mono_ns.saturating_add(wait);
         self.upkept_at = now.mono_ns;
         self.wants_checkpoint |= upkeep.wants_checkpoint;
+        self.note_backlog();
     }
 
     /// Schedules upkeep soon, because the stream changed.

@@ -102,6 +102,11 @@ impl Part {
         last.max(self.member.leader_commit())
     }
 
+    /// Size of the entries that wait for this server's disk, bytes.
+    pub(super) fn unsynced_bytes(&self) -> usize {
+        self.log.unsynced_bytes()
+    }
+
     pub(super) fn release(&self) {
         self.log.log().release();
     }

@@ -1,0 +1,66 @@
+//! A connection that waits at a gate: its task reads nothing, but still writes, and notices the connection's end.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::Interest;
+use tokio::time::timeout;
+
+use super::session::Session;
+use super::write::Flushed;
+use super::{CloseReason, Conn};
+use crate::clock;
+use crate::mailbox::Gate;
+
+/// Interval of checks on a waiting connection.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Waits until `gate` has room, `conn` is closed, or `gives_up`, which runs now and then.
+pub(crate) async fn wait_at(conn: &Conn, gate: &Gate, gives_up: impl FnMut() -> bool) {
+    if gate.is_full() {
+        // The wait has its state elsewhere: there would be room for it in the task of each client.
+        Box::pin(write_while_full(conn, gate, gives_up)).await;
+    }
+}
+
+async fn write_while_full(conn: &Conn, gate: &Gate, mut gives_up: impl FnMut() -> bool) {
+    while gate.is_full() && !gives_up() && !conn.is_closed() {
+        let step = async {
+            tokio::select! {
+                () = gate.wait() => Flushed::Done,
+                () = conn.outbound.wake.notified() => conn.outbound.flush(&conn.io),
+                flushed = resume(conn) => flushed,
+            }
+        };
+        if timeout(LOOK_EVERY, step).await == Ok(Flushed::Failed) {
+            conn.close(CloseReason::WriteError);
+        }
+        // After a short wait, the input that came before a reset is still read.
+        if gate.is_stalled() && conn.io.has_failed() {
+            conn.close(CloseReason::ReadError);
+        }
+    }
+}
+
+/// Continues a write that has blocked; never ends without one.
+async fn resume(conn: &Conn) -> Flushed {
+    if conn.outbound.blocked_since().is_none() {
+        return pending().await;
+    }
+    let ready = conn.io.ready(Interest::WRITABLE).await;
+    ready.map_or(Flushed::Failed, |_| conn.outbound.resume(&conn.io))
+}
+
+impl Session {
+    /// Waits while a stream or the API cannot keep up with this client's messages.
+    pub(super) async fn wait_for_room(&mut self) {
+        let Some(gate) = self.lane.gate.take() else { return };
+        let conn = Arc::clone(&self.conn);
+        let keep_time = || {
+            self.close_if_expired(clock::mono());
+            false
+        };
+        wait_at(&conn, &gate, keep_time).await;
+    }
+}

@@ -27,6 +27,15 @@ pub async fn cluster(count: usize, more: &str) -> Outcome<Vec<Server>> {
 /// # Errors
 /// As [`cluster`].
 pub async fn cluster_with(count: usize, more: &str, of_cluster: &str) -> Outcome<Vec<Server>> {
+    cluster_of(vec![Options::default(); count], more, of_cluster).await
+}
+
+/// The same with one server for each of `options`, whose configurations are replaced.
+///
+/// # Errors
+/// As [`cluster`].
+pub async fn cluster_of(options: Vec<Options>, more: &str, of_cluster: &str) -> Outcome<Vec<Server>> {
+    let count = options.len();
     let ports = free_ports(count)?;
     let routes: Vec<String> = ports
         .iter()
@@ -34,14 +43,14 @@ pub async fn cluster_with(count: usize, more: &str, of_cluster: &str) -> Outcome
         .collect();
     let routes = routes.join(", ");
     let mut servers = Vec::new();
-    for (number, port) in (1..).zip(&ports) {
+    for ((number, port), options) in (1..).zip(&ports).zip(options) {
         let config = format!(
             "server_name: n{number}, http_port: -1\n{more}\n\
              cluster {{ name: C1, listen: \"127.0.0.1:{port}\", routes: [{routes}]\n{of_cluster} }}"
         );
         let options = Options {
             config: Some(config),
-            ..Options::default()
+            ..options
         };
         servers.push(Server::launch(options).await?);
     }

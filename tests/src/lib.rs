@@ -14,13 +14,14 @@ mod ports;
 mod raw;
 mod responder;
 mod server;
+mod stall;
 mod stream;
 mod wait;
 
 pub use archive::{Snapshot, restore, snapshot};
 pub use binary::{Finished, finish, is_original, server_binary, version_lines};
 pub use certificates::Authority;
-pub use cluster::{cluster, cluster_with, healthy, joined, led, newcomer, newcomer_config};
+pub use cluster::{cluster, cluster_of, cluster_with, healthy, joined, led, newcomer, newcomer_config};
 pub use jetstream::{
     Refusal, api, collect, fill, memory_and_file, nothing_waits, one, refusal_of, sequences, take,
 };
@@ -28,6 +29,7 @@ pub use ports::free_ports;
 pub use raw::{Noise, RawConnection, still_served};
 pub use responder::{Certified, Responder};
 pub use server::{Options, Server, get};
+pub use stall::{Flood, StallingDisk, padded_publish};
 pub use stream::{consumer, durable, nine, on_both, waits};
 pub use wait::{eventually, run, run_within, settled, within};
 

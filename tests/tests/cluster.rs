@@ -11,4 +11,6 @@ mod repairs;
 mod replicas;
 mod rescue;
 mod restarts;
+#[cfg(target_os = "linux")]
+mod stalled_cluster;
 mod streams_together;

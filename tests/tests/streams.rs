@@ -22,3 +22,5 @@ mod jetstream_redelivery;
 mod jetstream_streams;
 mod kv;
 mod object_store;
+#[cfg(target_os = "linux")]
+mod stalled_disk;

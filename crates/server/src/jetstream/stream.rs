@@ -57,6 +57,8 @@ pub(crate) struct Stream {
     pub(super) has_away: AtomicBool,
     pub(super) inbox: Mailbox<Inbox>,
     pub(super) backlog: Backlog,
+    /// Wakes its task when background work of its store has ended.
+    pub(super) job_ended: Notify,
     pub(super) room: Room,
     pub(super) subs: Mutex<Vec<Arc<Sub>>>,
     /// State after the task's last round.
@@ -106,6 +108,7 @@ impl Stream {
             has_away: AtomicBool::new(false),
             inbox: Mailbox::behind(Gate::shedding(INBOX_BYTES)),
             backlog: Backlog::default(),
+            job_ended: Notify::new(),
             room,
             subs: Mutex::default(),
             state: Mutex::default(),

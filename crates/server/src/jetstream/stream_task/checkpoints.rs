@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use natterjack_jetstream::Now;
+use tokio::time::timeout;
 
 use super::{BEHIND, StreamTask};
 use crate::clock;
@@ -20,8 +21,10 @@ impl StreamTask {
     /// Gives the store time to copy its tail, and installs the result.
     pub(super) async fn catch_up(&mut self) {
         self.upkeep(clock::now());
-        // New events do not end this wait.
-        clock::pause(BEHIND).await;
+        if self.group.store().is_behind() {
+            // New events do not end this wait.
+            let _either = timeout(BEHIND, self.stream.job_ended.notified()).await;
+        }
     }
 
     /// Runs the store's upkeep and schedules the next, which for an idle stream is never.
@@ -56,6 +59,7 @@ impl StreamTask {
         self.group.store().wake_with(Box::new(move || {
             if let Some(stream) = stream.upgrade() {
                 stream.call(Self::upkeep_soon);
+                stream.job_ended.notify_one();
             }
         }));
     }

@@ -25,6 +25,9 @@ pub struct Candidate {
     pub is_online: bool,
     /// Whether JetStream is on there.
     pub has_jetstream: bool,
+    /// Whether the client that creates the stream is connected to it. Among equals it goes first: that client often publishes
+    /// too, and saves two hops.
+    pub has_requester: bool,
     /// Free bytes beside the reservations of streams with `max_bytes`; `None` when the server was not asked.
     pub free: Option<u64>,
     /// Its load.
@@ -175,7 +178,15 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
         let (load, is_away) = (server.load, !server.is_online);
         let replicated = if copies > 1 { load.replicated } else { 0 };
         let free = std::cmp::Reverse(server.free);
-        (is_away, replicated, load.streams, free, load.leads, server.id)
+        (
+            is_away,
+            replicated,
+            load.streams,
+            free,
+            load.leads,
+            !server.has_requester,
+            server.id,
+        )
     });
     let asks_for_it = |tag: &String| tag.to_lowercase().starts_with(&wanted.unique_tag.to_lowercase());
     let must_differ = !wanted.unique_tag.is_empty() && !placement.tags.iter().any(asks_for_it);
@@ -205,7 +216,13 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
     // Leaders are spread like replicas; a present leader goes on leading.
     chosen.sort_by_key(|server| {
         let is_new = !keep.contains(&server.id);
-        (!server.is_online, is_new, server.load.leads, server.id)
+        (
+            !server.is_online,
+            is_new,
+            server.load.leads,
+            !server.has_requester,
+            server.id,
+        )
     });
     Ok(chosen.iter().take(copies).map(|server| server.id).collect())
 }
@@ -223,6 +240,7 @@ mod tests {
             tags: vec![disk.into(), zone.into()],
             is_online: true,
             has_jetstream: true,
+            has_requester: false,
             free: Some(1_000),
             load: Load::default(),
         };
@@ -252,6 +270,23 @@ mod tests {
             unique_tag: "",
             replicated_max: 0,
         }
+    }
+
+    #[test]
+    fn the_requesters_server_goes_first_only_among_equals() {
+        let mut servers = servers();
+        servers[2].has_requester = true;
+        let placed =
+            |servers: &[Candidate], copies| place(&wanted(&config(copies, &[])), &[], servers).unwrap();
+        assert_eq!(
+            (placed(&servers, 1), placed(&servers, 3)),
+            (vec![3], vec![3, 1, 2])
+        );
+        servers[2].load.leads = 1;
+        assert_eq!(
+            (placed(&servers, 1), placed(&servers, 3)),
+            (vec![1], vec![1, 2, 3])
+        );
     }
 
     fn refusal(config: &StreamConfig, unique_tag: &str) -> String {

@@ -15,6 +15,7 @@ use natterjack_jsapi::response::{self, Page};
 use natterjack_jsapi::stream::{StreamConfig, StreamRequest};
 use natterjack_jsapi::versioning::API_LEVEL;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
+use natterjack_raft::member::ServerId;
 use natterjack_subject::collides;
 use tokio::time::timeout;
 
@@ -24,6 +25,7 @@ use super::{ApiTask, Request, audit, consumer, encode_error};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{Changed, MetaGroup, Question, Uses};
+use crate::router::sub::Target;
 use crate::spawn::aside;
 
 /// Longest wait for the servers' stream infos.
@@ -66,6 +68,18 @@ impl Later {
         let mut out = Vec::new();
         encode_error(&mut out, self.kind, error);
         self.answer(&out);
+    }
+
+    /// The server of this cluster at which the requester awaits its answer.
+    fn requesters_server(&self) -> Option<ServerId> {
+        if self.request.from.is_some() {
+            return Some(self.group.peers.me());
+        }
+        let found = self.account.account.sublist.read().matches(&self.request.reply);
+        found.plain.iter().find_map(|sub| match &sub.0.target {
+            Target::Route(remote) => self.group.server(&remote.route.remote_name),
+            _ => None,
+        })
     }
 
     /// Names or lists the consumers of the offline stream `group`, as its leader last told them.
@@ -268,7 +282,7 @@ impl ApiTask {
         };
         let members = later
             .group
-            .choose_near(request.cluster.as_deref(), &config)
+            .choose_near(request.cluster.as_deref(), later.requesters_server(), &config)
             .await?;
         let account = &self.account.account.name;
         let assigned = Assigned::new(account, clock::wall(), config, &members);

@@ -230,7 +230,7 @@ impl MetaGroup {
             return Err(errors::STREAM_MOVE_AND_SCALE);
         }
         let members = if is_moved {
-            self.choose_near(cluster, config).await?
+            self.choose_near(cluster, None, config).await?
         } else {
             let mut keep = self.by_use(assigned);
             keep.truncate(usize::try_from(config.num_replicas).unwrap_or(1));

@@ -38,13 +38,14 @@ impl MetaGroup {
     }
 
     /// New servers for a stream of this configuration: in the cluster that it names, else in `cluster`, that of the requester,
-    /// or in any other one if that has too few.
+    /// or in any other one if that has too few. `server` is the requester's, if it is known.
     ///
     /// # Errors
     /// As [`Self::choose`].
     pub(crate) async fn choose_near(
         &self,
         cluster: Option<&str>,
+        server: Option<ServerId>,
         config: &StreamConfig,
     ) -> Result<Vec<ServerId>, ApiError> {
         let has_servers = |cluster: &&str| self.peers.all().iter().any(|peer| peer.cluster == *cluster);
@@ -52,7 +53,7 @@ impl MetaGroup {
         let cluster = cluster.filter(has_servers).unwrap_or(&own);
         let placement = config.placement.as_ref();
         let is_named = placement.is_some_and(|placement| !placement.cluster.is_empty());
-        match self.choose_in(cluster, config, &[], &[]).await {
+        match self.choose_in(cluster, server, config, &[], &[]).await {
             Ok(chosen) => Ok(chosen),
             Err(reasons) if is_named => Err(reasons.error()),
             Err(reasons) => self.choose_outside(cluster, config, &reasons).await,
@@ -72,7 +73,7 @@ impl MetaGroup {
     ) -> Result<Vec<ServerId>, ApiError> {
         let config = in_any_cluster(config);
         let cluster = self.cluster_of(keep, &[gone]).unwrap_or_else(|| self.cluster());
-        match self.choose_in(&cluster, &config, keep, &[gone]).await {
+        match self.choose_in(&cluster, None, &config, keep, &[gone]).await {
             Ok(chosen) => Ok(chosen),
             Err(reasons) => self.choose_outside(&cluster, &config, &reasons).await,
         }
@@ -97,7 +98,7 @@ impl MetaGroup {
         // A server that was announced and never reached has no cluster.
         others.retain(|other| !other.is_empty() && other != cluster);
         for other in &others {
-            if let Ok(chosen) = self.choose_in(other, config, &[], &[]).await {
+            if let Ok(chosen) = self.choose_in(other, None, config, &[], &[]).await {
                 return Ok(chosen);
             }
         }
@@ -116,8 +117,11 @@ impl MetaGroup {
         not: &[ServerId],
     ) -> Result<Vec<ServerId>, ApiError> {
         let chosen = match self.cluster_of(keep, not) {
-            Some(cluster) => self.choose_in(&cluster, &in_any_cluster(config), keep, not).await,
-            None => self.choose_in(&self.cluster(), config, keep, not).await,
+            Some(cluster) => {
+                self.choose_in(&cluster, None, &in_any_cluster(config), keep, not)
+                    .await
+            }
+            None => self.choose_in(&self.cluster(), None, config, keep, not).await,
         };
         chosen.map_err(|reasons| reasons.error())
     }
@@ -134,6 +138,7 @@ impl MetaGroup {
     async fn choose_in(
         &self,
         cluster: &str,
+        requester: Option<ServerId>,
         config: &StreamConfig,
         keep: &[ServerId],
         not: &[ServerId],
@@ -156,6 +161,7 @@ impl MetaGroup {
                 tags: peer.tags,
                 is_online: peer.is_online,
                 has_jetstream: peer.has_jetstream,
+                has_requester: requester == Some(peer.id),
             })
             .collect();
         let options = &self.host.options().jetstream;

@@ -203,7 +203,7 @@ impl MetaGroup {
         config: StreamConfig,
         path: PathBuf,
     ) -> Result<Vec<u8>, ApiError> {
-        let members = self.choose_near(None, &config).await?;
+        let members = self.choose_near(None, None, &config).await?;
         let silent = StreamConfig {
             subjects: Vec::new(),
             mirror: None,

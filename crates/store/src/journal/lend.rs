@@ -10,8 +10,10 @@ use parking_lot::{Mutex, MutexGuard};
 use super::writer::Writer;
 use super::{Queue, Shared};
 
-/// Most bytes of a lent round. Publishers with more in flight gain nothing, and would hold up others for longer.
-const BYTES_MAX: usize = 12 * 1024;
+/// Most bytes of a lent round. Publishers with more in flight gain more from a disk that works while they are read.
+pub(super) const BYTES_MAX: usize = 64 * 1024;
+/// The same for entries of replicas, whose worker has earlier entries to send or apply meanwhile.
+pub(super) const REPLICA_BYTES_MAX: usize = 12 * 1024;
 /// Longest average sync at which rounds are lent.
 const SYNC_MAX: Duration = Duration::from_micros(500);
 /// Interval at which the journal's thread looks whether lent rounds go on.
@@ -91,10 +93,10 @@ impl Rounds {
 }
 
 impl Shared {
-    /// Finds a thread for the entry that was just queued.
-    pub(super) fn announce(&self, mut queue: MutexGuard<'_, Queue>) {
+    /// Finds a thread for the entry that was just queued; the borrower's only for a round of up to `bytes_max`.
+    pub(super) fn announce(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
         let is_lent = queue.lending.is_open
-            && queue.bytes <= BYTES_MAX
+            && queue.bytes <= bytes_max
             && (queue.lending.is_promised || self.borrower.get().is_some_and(|b| b.offer()));
         if is_lent {
             queue.lending.is_promised = true;

@@ -293,7 +293,7 @@ impl Journal {
             EntryBody::Command(body) => body.len(),
         };
         queue.pending.push(pending);
-        self.shared.announce(queue);
+        self.shared.announce(queue, lend::BYTES_MAX);
         Ok(())
     }
 
@@ -308,7 +308,7 @@ impl Journal {
         }
         queue.bytes += layout::body_bytes(&pending.body).len();
         queue.pending.push(pending);
-        self.shared.announce(queue);
+        self.shared.announce(queue, lend::REPLICA_BYTES_MAX);
         Ok(())
     }
 

@@ -84,7 +84,9 @@ const DRAIN_BYTES: u64 = 1024 * 1024;
 /// The same while all streams together exceed their memory, bytes.
 const DRAIN_SMALL_BYTES: u64 = 64 * 1024;
 /// Size of the tail above which the stream is overloaded, bytes.
-const TAIL_BYTES_MAX: u64 = 4 * DRAIN_BYTES;
+const TAIL_BYTES_MAX: u64 = 8 * DRAIN_BYTES;
+/// The same for large messages, whose segments take less time to seal.
+const LARGE_TAIL_BYTES_MAX: u64 = 4 * DRAIN_BYTES;
 /// Size of the tail above which opening a stream waits for the worker, bytes.
 const REPLAY_BYTES_MAX: u64 = 2 * DRAIN_BYTES;
 /// Idle time after which the tail is copied to a segment, nanoseconds.
@@ -339,7 +341,14 @@ impl MsgStore for StreamLog {
     }
 
     fn is_behind(&self) -> bool {
-        self.uncopied.bytes() > TAIL_BYTES_MAX && self.is_draining() || self.is_spilling()
+        let bytes = self.uncopied.bytes();
+        let is_large = crate::segment::gathered::are_large(self.tail.len(), bytes);
+        let most = if is_large {
+            LARGE_TAIL_BYTES_MAX
+        } else {
+            TAIL_BYTES_MAX
+        };
+        bytes > most && self.is_draining() || self.is_spilling()
     }
 
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes) {

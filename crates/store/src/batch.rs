@@ -172,12 +172,13 @@ impl BatchBuilder {
         let mut buffer = std::mem::take(&mut self.body);
         let lead = std::mem::take(&mut self.lead);
         let before = self.expected - self.expected / EXPECTED_SHARE;
-        self.expected = (buffer.bytes.len() - lead).max(before);
-        // The batch stays in memory for a while, so unused capacity is freed.
-        let body = if buffer.bytes.capacity() / 2 > buffer.bytes.len() {
-            Bytes::copy_from_slice(&buffer.bytes[lead..])
-        } else if buffer.is_reused() {
+        let len = buffer.bytes.len() - lead;
+        self.expected = len.max(before);
+        // The batch stays in memory for a while, so a short one leaves its buffer.
+        let body = if buffer.is_reused() && len >= LENT_BYTES_MIN {
             Bytes::from_owner(buffer).slice(lead..)
+        } else if buffer.is_reused() || buffer.bytes.capacity() / 2 > len {
+            Bytes::copy_from_slice(&buffer.bytes[lead..])
         } else {
             Bytes::from(std::mem::take(&mut buffer.bytes)).slice(lead..)
         };

@@ -15,6 +15,9 @@ use crate::segment::write::{self, Sealed};
 use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
 use crate::worker::Outcome;
 
+/// Part of a stream that deleted messages may take in its first segment.
+const FRONT_SHARE: u64 = 4;
+
 /// A segment that is being rewritten.
 #[derive(Debug)]
 pub(super) struct Rewriting {
@@ -44,6 +47,15 @@ impl StreamLog {
         }
     }
 
+    /// Whether `segment` is the first of a stream on disk, and its `dead` bytes are few beside the stream's. Limits and acks
+    /// remove messages from there, so its copy would be deleted soon.
+    fn is_left_to_limits(&self, segment: &Segment, dead: u64) -> bool {
+        self.storage == Storage::File
+            && segment.base <= self.state.first_seq
+            && dead.saturating_mul(FRONT_SHARE) < self.state.bytes
+            && !self.context.journal.is_low()
+    }
+
     /// Starts to rewrite one segment that is sparse, split into small blocks, or unencrypted in an encrypted store.
     pub(super) fn start_rewrite(&mut self) {
         if self.jobs.rewriting.is_some() {
@@ -52,8 +64,9 @@ impl StreamLog {
         let sealing = self.storage == Storage::File && self.context.pool.vault.is_some();
         let wanted = |s: &&Segment| {
             let dead = s.len.saturating_sub(RECORDS_AT).saturating_sub(s.live_bytes);
-            let sparse =
-                dead >= COMPACT_BYTES_MIN.min(self.segment_bytes / 4) && s.live_bytes * COMPACT_SHARE < s.len;
+            let sparse = dead >= COMPACT_BYTES_MIN.min(self.segment_bytes / 4)
+                && s.live_bytes * COMPACT_SHARE < s.len
+                && !self.is_left_to_limits(s, dead);
             let scattered = || self.compress && s.data.blocks().is_some_and(|b| b.is_scattered());
             s.sealed
                 && s.live() > 0

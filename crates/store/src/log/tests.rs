@@ -562,8 +562,8 @@ fn full_segments_are_sealed_rewritten_and_removed() {
     run.store.shutdown();
 }
 
-/// An entry with `count` messages of `size` bytes behind the last, applied.
-fn append_large(run: &mut Run, count: u64, size: usize) {
+/// An entry with `count` messages of `size` bytes behind the last, applied. Returns its records.
+fn append_large(run: &mut Run, count: u64, size: usize) -> Bytes {
     let mut batch = BatchBuilder::default();
     let first = run.log.state().last_seq.0 + 1;
     for seq in first..first + count {
@@ -575,10 +575,46 @@ fn append_large(run: &mut Run, count: u64, size: usize) {
             ..NewRecord::default()
         });
     }
-    let body = EntryBody::Messages(batch.finish());
+    let batch = batch.finish();
+    let (records, body) = (batch.body.clone(), EntryBody::Messages(batch));
     let index = run.group.append(body.clone(), false, Box::new(drop)).unwrap();
     run.log.append(&Committed { index, body }, &mut Unheard);
     run.applied = index;
+    records
+}
+
+#[test]
+fn the_first_segment_is_rewritten_only_in_a_small_stream() {
+    let mut run = Run::sized(Storage::File, 64 * 1024);
+    let purge_and_count_copies = |run: &mut Run, up_to| {
+        let purge = Purge {
+            up_to: Some(Seq(up_to)),
+            ..Purge::default()
+        };
+        run.log.purge(&purge, &mut Unheard);
+        (0..10).for_each(|_| run.maintain(&Step::Upkeep));
+        let files = std::fs::read_dir(run.path.join("streams/00000001")).unwrap();
+        let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name.ends_with("-0001.dat")).count()
+    };
+    // Ten segments of 64 records.
+    append_large(&mut run, 640, 990);
+    run.maintain(&Step::Checkpoint);
+    assert_eq!(purge_and_count_copies(&mut run, 50), 0);
+    assert_eq!(purge_and_count_copies(&mut run, 8 * 64 + 50), 1);
+    run.store.shutdown();
+}
+
+#[test]
+fn a_batch_is_freed_with_its_last_message() {
+    let mut run = Run::sized(Storage::File, 64 * 1024);
+    let body = append_large(&mut run, 10, 100);
+    run.store.shutdown();
+    for seq in 1..=10 {
+        assert!(!body.is_unique());
+        assert!(run.log.remove(Seq(seq), false, &mut Unheard));
+    }
+    assert!(body.is_unique());
 }
 
 #[test]

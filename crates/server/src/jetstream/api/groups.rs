@@ -10,7 +10,6 @@ use natterjack_jsapi::response;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
-use tokio::time::timeout;
 
 use super::clustered::{LEADER_MAX, listed};
 use super::{ApiTask, Request};
@@ -241,14 +240,14 @@ impl MetaGroup {
 
     /// Whether a stream's group still differs from the servers in the meta group.
     async fn is_moving(&self, assigned: &Assigned) -> bool {
-        if self.read(|registry| registry.origin(assigned.group).is_none()) {
+        if self.read(|registry| registry.origin(assigned.group).is_none()) || self.is_away(assigned) {
             return false;
         }
         let question = Question::Voters {
             group: assigned.group,
         };
-        let leader = self.ask_leader::<BTreeSet<u64>>(assigned, &question);
-        let members = timeout(VOTERS_MAX, leader).await.ok().flatten();
+        // A move may begin with a new leader.
+        let members: Option<BTreeSet<u64>> = self.await_leader(assigned, &question, VOTERS_MAX).await;
         members.is_some_and(|members| members != assigned.members)
     }
 

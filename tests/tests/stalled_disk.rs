@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
+use futures_util::StreamExt as _;
 use natterjack_tests::{
     Flood, Options, Outcome, Server, StallingDisk, api, eventually, padded_publish, run_within, settled,
     still_served,
@@ -90,6 +91,33 @@ fn a_publisher_without_acks_is_held_back() -> Outcome {
     all_are_stored(padded_publish("s"))
 }
 
+/// Publishes that follow each other closely are synced by a thread that serves connections too.
+#[test]
+fn a_sync_that_begins_to_hang_holds_up_no_other_client() -> Outcome {
+    run_within(LIMIT, async {
+        let rig = Rig::start().await?;
+        let publisher = rig.server.client().await?;
+        let mut acks = publisher.subscribe("acks").await?;
+        for stalled in 1..=3 {
+            for n in 1..=300 {
+                if n == 300 {
+                    rig.disk.stall()?;
+                }
+                publisher.publish_with_reply("s", "acks", "x".into()).await?;
+                if n == 300 {
+                    publisher.flush().await?;
+                    still_served(&rig.client).await?;
+                    still_served(&publisher).await?;
+                    rig.disk.resume()?;
+                }
+                acks.next().await.ok_or("no ack")?;
+            }
+            rig.has_stored(stalled * 300).await?;
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn a_publisher_of_traced_messages_is_held_back() -> Outcome {
     let headers = "NATS/1.0\r\nNats-Trace-Dest: traces\r\n\r\n";
@@ -146,10 +174,10 @@ fn requests_that_wait_for_the_disk_hold_their_client_back() -> Outcome {
         )
         .await?;
         rig.client.request("s", "1".into()).await?;
-        let message = rig
-            .client
-            .request("$JS.API.CONSUMER.MSG.NEXT.S.c", "".into())
-            .await?;
+        let mut pulled = rig.client.subscribe("pulled").await?;
+        let pull = "$JS.API.CONSUMER.MSG.NEXT.S.c";
+        rig.client.publish_with_reply(pull, "pulled", "".into()).await?;
+        let message = pulled.next().await.ok_or("no message")?;
         let ack = message.reply.ok_or("no ack subject")?;
         let operations = [
             format!("PUB {ack} {} 4\r\n+ACK\r\n", "r".repeat(1_000)),

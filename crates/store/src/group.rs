@@ -140,7 +140,7 @@ impl Log {
         })
     }
 
-    /// Appends an entry. `done` is called from the journal's thread once it is durable, or has failed; entries become
+    /// Appends an entry. `done` is called by the writing thread once it is durable, or has failed; entries become
     /// durable in order. With `relaxed`, `done` is called once the entry is written, and the entry is synced within a
     /// second, with the next that is not relaxed, or as [`StoreOptions::sync`] says.
     ///

@@ -81,6 +81,33 @@ fn a_leader_does_not_outrun_its_own_disk() -> Outcome {
 }
 
 #[test]
+fn a_leader_whose_disk_hangs_hands_over() -> Outcome {
+    run_within(LIMIT, async {
+        let rig = Rig::start(&json!({"name": "S", "num_replicas": 3})).await?;
+        let (hung, name) = (&rig.servers[rig.leader], format!("n{}", rig.leader + 1));
+        let client = rig.servers[(rig.leader + 1) % 3].client().await?;
+        rig.disks[rig.leader].stall()?;
+        fill(&hung.jetstream().await?, "S", 2..=2).await?;
+        eventually("another leader", SOON, || async {
+            let info = api(&client, "STREAM.INFO.S", "").await?;
+            let leader = info["cluster"]["leader"].as_str();
+            let has_said = hung.log()?.contains("JetStream storage hangs");
+            Ok((has_said && leader.is_some_and(|leader| leader != name)).then_some(()))
+        })
+        .await?;
+        fill(&hung.jetstream().await?, "S", 3..=4).await?;
+        rig.disks[rig.leader].resume()?;
+        eventually("three whole replicas", SOON, || async {
+            let info = api(&client, "STREAM.INFO.S", "").await?;
+            let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();
+            let current = replicas.filter(|replica| replica["current"] == true).count();
+            Ok((current == 2 && info["state"]["messages"] == 4).then_some(()))
+        })
+        .await
+    })
+}
+
+#[test]
 fn a_route_passes_a_stalled_stream_which_refuses_the_excess() -> Outcome {
     /// Bursts of 16 MiB, so that the route's backlog stays below `max_pending`.
     const BURSTS: u8 = 10;

@@ -546,6 +546,12 @@ impl Store {
         self.context.journal.stats()
     }
 
+    /// Time that the journal's write and sync in progress have taken so far; zero without one.
+    #[must_use]
+    pub fn writing_for(&self) -> Duration {
+        self.context.journal.writing_for()
+    }
+
     /// Statistics of background work.
     #[must_use]
     pub fn stats(&self) -> StoreStats {

@@ -17,6 +17,8 @@ use crate::clock;
 
 /// Interval of the maintenance.
 const LOOK: Duration = Duration::from_secs(1);
+/// Time of one write and sync after which the disk counts as hung.
+const HANGS_AFTER: Duration = Duration::from_secs(10);
 /// Time after which a lasting failure is logged again.
 const REPEAT: Duration = Duration::from_secs(60);
 /// Most different failures remembered in that time.
@@ -41,6 +43,7 @@ fn out_of_space(name: &str, id: &str, domain: &String) -> Vec<u8> {
 struct Said {
     damage: usize,
     stopped: Option<Health>,
+    hangs: bool,
     /// Failed operations that are being repeated, and when each was logged.
     troubles: HashMap<String, Instant>,
 }
@@ -61,9 +64,11 @@ pub(super) async fn keep(jetstream: Weak<JetStream>) {
         }
         jetstream.pass_on_calls();
         jetstream.mend_members();
+        let hangs = jetstream.store.writing_for() > HANGS_AFTER;
         if let Some(peers) = jetstream.host.peers() {
-            peers.set_disk_full(jetstream.health() == Health::Full);
+            peers.set_disk(jetstream.health() == Health::Full, hangs);
         }
+        said.say_hang(hangs);
         said.say(&jetstream);
         if let Some(group) = jetstream.group() {
             group.forget_damage(&jetstream, said.damage);
@@ -91,6 +96,16 @@ impl JetStream {
 }
 
 impl Said {
+    fn say_hang(&mut self, hangs: bool) {
+        match (std::mem::replace(&mut self.hangs, hangs), hangs) {
+            (false, true) => {
+                tracing::error!("JetStream storage hangs: a write has taken more than {HANGS_AFTER:?}")
+            }
+            (true, false) => tracing::info!("JetStream storage responds again"),
+            _ => {}
+        }
+    }
+
     fn say(&mut self, jetstream: &Arc<JetStream>) {
         let store = &jetstream.store;
         for text in store.damage(self.damage) {

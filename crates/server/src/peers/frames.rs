@@ -66,6 +66,8 @@ pub(super) struct Beat {
     /// Whether its JetStream has stopped for lame duck mode.
     #[prost(bool, tag = "7")]
     pub(super) is_leaving: bool,
+    #[prost(bool, tag = "8")]
+    pub(super) disk_hangs: bool,
 }
 
 /// A request, to the member of a group or about a topic.

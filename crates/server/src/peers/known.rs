@@ -171,7 +171,7 @@ impl Directory {
             is_online: known.is_online(now),
             last_heard: known.heard.map_or(now, |at| now.saturating_sub(at)),
             has_jetstream: !known.beat.is_off,
-            disk_full: known.beat.disk_full,
+            cannot_write: known.beat.disk_full || known.beat.disk_hangs,
             lost_hubs: known.beat.lost_hubs.iter().cloned().collect(),
         })
     }

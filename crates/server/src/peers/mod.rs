@@ -74,8 +74,8 @@ pub(crate) struct Peer {
     pub(crate) last_heard: Duration,
     /// Whether its JetStream is on.
     pub(crate) has_jetstream: bool,
-    /// Whether its disk is full.
-    pub(crate) disk_full: bool,
+    /// Whether its disk is full or hangs, so that it should lead nothing.
+    pub(crate) cannot_write: bool,
     /// Accounts whose streams others are to lead, because their hub is out of its reach.
     pub(crate) lost_hubs: BTreeSet<String>,
 }
@@ -146,6 +146,7 @@ pub(crate) struct Peers {
     /// Address of the port for JetStream peers; without one they use the ports of routes and gateways.
     listening: Option<SocketAddr>,
     is_disk_full: AtomicBool,
+    is_disk_hung: AtomicBool,
     /// Whether this server was removed from the cluster.
     is_removed: AtomicBool,
     /// Whether its JetStream has stopped for lame duck mode.
@@ -254,6 +255,7 @@ impl Peers {
             started: Instant::now(),
             listening: listener.as_ref().map(|listener| listener.address),
             is_disk_full: AtomicBool::new(false),
+            is_disk_hung: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             lost_hubs: Mutex::default(),
@@ -309,7 +311,7 @@ impl Peers {
             is_online: true,
             last_heard: Duration::ZERO,
             has_jetstream: !self.is_removed(),
-            disk_full: self.is_disk_full.load(Ordering::Relaxed),
+            cannot_write: self.cannot_write(),
             lost_hubs: self.lost_hubs(),
         };
         let mut all: Vec<_> = self.directory.lock().peers(self.now()).collect();
@@ -334,14 +336,15 @@ impl Peers {
         self.is_removed.load(Ordering::Relaxed)
     }
 
-    /// Announces whether this server's disk is full.
-    pub(crate) fn set_disk_full(&self, is_full: bool) {
+    /// Announces whether this server's disk is full, and whether it hangs.
+    pub(crate) fn set_disk(&self, is_full: bool, hangs: bool) {
         self.is_disk_full.store(is_full, Ordering::Relaxed);
+        self.is_disk_hung.store(hangs, Ordering::Relaxed);
     }
 
-    /// Whether this server's disk is full.
-    pub(crate) fn is_disk_full(&self) -> bool {
-        self.is_disk_full.load(Ordering::Relaxed)
+    /// Whether this server's disk is full or hangs.
+    pub(crate) fn cannot_write(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed) || self.is_disk_hung.load(Ordering::Relaxed)
     }
 
     /// Accounts that have lost their hub here.
@@ -361,7 +364,7 @@ impl Peers {
     /// Looks which disks are full.
     fn look_for_space(&self) {
         let mut full: BTreeSet<ServerId> = self.directory.lock().full(self.now()).collect();
-        full.extend(self.is_disk_full().then_some(self.me));
+        full.extend(self.is_disk_full.load(Ordering::Relaxed).then_some(self.me));
         if **self.full.load() != full {
             self.full.store(Arc::new(full));
         }
@@ -512,6 +515,7 @@ impl Peers {
     fn beat(&self, tells: bool) -> Beat {
         Beat {
             disk_full: self.is_disk_full.load(Ordering::Relaxed),
+            disk_hangs: self.is_disk_hung.load(Ordering::Relaxed),
             is_off: self.is_removed(),
             is_leaving: self.is_leaving.load(Ordering::Relaxed),
             tells,

@@ -30,7 +30,7 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -139,6 +139,8 @@ pub(crate) struct Shared {
     uncopied: Arc<AtomicU64>,
     /// The last frame known to be on disk.
     synced: AtomicU64,
+    /// Start of the write in progress.
+    writing_since: Mutex<Option<Instant>>,
     /// Reasons why writing waits, for the log.
     troubles: Mutex<Vec<String>>,
 }
@@ -244,6 +246,7 @@ impl Journal {
             low: AtomicBool::new(false),
             uncopied: Arc::default(),
             synced: AtomicU64::new(start.next_lsn.saturating_sub(1)),
+            writing_since: Mutex::default(),
             troubles: Mutex::default(),
         });
         let held = reserve::Reserve::new(Arc::clone(&disk), dir.join(RESERVE), settings.reserve_bytes);
@@ -422,6 +425,12 @@ impl Journal {
     /// Takes the reasons for which writing waited since the last call.
     pub(crate) fn take_troubles(&self) -> Vec<String> {
         std::mem::take(&mut self.shared.troubles.lock())
+    }
+
+    /// Time that the write in progress has taken so far.
+    pub(crate) fn writing_for(&self) -> Duration {
+        let since = *self.shared.writing_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     pub(crate) fn stats(&self) -> JournalStats {

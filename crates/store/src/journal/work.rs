@@ -99,7 +99,9 @@ impl Writer {
         }
         while !pending.is_empty() {
             let rest = split_round(&mut pending);
+            *self.shared.writing_since.lock() = Some(Instant::now());
             self.round(pending);
+            *self.shared.writing_since.lock() = None;
             pending = rest;
         }
     }

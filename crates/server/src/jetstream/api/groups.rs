@@ -10,7 +10,6 @@ use natterjack_jsapi::response;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
-
 use super::clustered::{LEADER_MAX, listed};
 use super::{ApiTask, Request};
 use crate::jetstream::account::JsAccount;

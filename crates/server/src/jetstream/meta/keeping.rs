@@ -387,8 +387,8 @@ async fn look(group: &MetaGroup, jetstream: &Arc<JetStream>) {
     group.leave_if_removed();
     group.recall_consumers();
     group.leave_to_connected().await;
-    if group.peers.is_disk_full() {
-        // A leader has to write, which a full disk refuses.
+    if group.peers.cannot_write() {
+        // A leader has to write.
         group.hand_over_all().await;
     }
     group.copies.sweep();

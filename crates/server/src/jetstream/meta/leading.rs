@@ -215,7 +215,7 @@ fn successors(
     let refuse = |text: String| Err(errors::cluster_no_peers(text));
     let there = peers
         .iter()
-        .filter(|peer| peer.id != me && peer.is_online && !peer.disk_full && voters.contains(&peer.id));
+        .filter(|peer| peer.id != me && peer.is_online && !peer.cannot_write && voters.contains(&peer.id));
     let Some(placement) = placement else {
         return Ok(there.map(|peer| peer.id).collect());
     };

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 const LIMIT: Duration = Duration::from_secs(120);
 /// Longest time of a step on a busy machine.
 const SOON: Duration = Duration::from_secs(40);
-const CONFIG: &str = "http_port: -1, accounts { $SYS { users: [{ user: sys, password: sys }] } }";
+const CONFIG: &str =
+    "http_port: -1, max_payload: 8MB, accounts { $SYS { users: [{ user: sys, password: sys }] } }";
 
 /// A server with the stream `S` on disk, and the stream `M` in memory, which republishes `m.again` into `S`.
 struct Rig {
@@ -89,6 +90,12 @@ fn all_are_stored(operation: String) -> Outcome {
 #[test]
 fn a_publisher_without_acks_is_held_back() -> Outcome {
     all_are_stored(padded_publish("s"))
+}
+
+#[test]
+fn a_publisher_of_messages_larger_than_the_inbox_is_held_back() -> Outcome {
+    let size = 5 * 1024 * 1024;
+    all_are_stored(format!("PUB s {size}\r\n{}\r\n", " ".repeat(size)))
 }
 
 /// Publishes that follow each other closely are synced by a thread that serves connections too.

@@ -84,11 +84,11 @@ impl Backlog {
 impl Stream {
     /// Has the publisher behind `lane` wait if the stream cannot keep up.
     pub(super) fn hold_publisher(&self, lane: &mut Lane) {
-        let inbox = &self.inbox.gate;
-        if inbox.is_full() {
-            lane.wait_at(inbox);
-        } else if let Some(gate) = self.backlog.full_gate() {
+        // The backlog goes first: one large message fills the inbox, which opens as soon as the message has left it.
+        if let Some(gate) = self.backlog.full_gate() {
             lane.wait_at(&gate);
+        } else if self.inbox.gate.is_full() {
+            lane.wait_at(&self.inbox.gate);
         }
     }
 

@@ -19,6 +19,9 @@ use crate::clock;
 
 /// One read asks the kernel for this much at most.
 const READ_BYTES_MAX: usize = 64 * 1024;
+/// Least room for a read into a buffer of the connection. A message gets that much behind its end, so that its last bytes
+/// need no larger buffer.
+const ROOM_BYTES_MIN: usize = READ_BYTES_MAX / 2;
 /// Initial and largest read size for messages that are too large to copy. It doubles whenever a read fills the buffer, so
 /// that a busy connection needs few calls and a quiet one little memory.
 pub(super) const LARGE_READ_BYTES: std::ops::RangeInclusive<usize> = 128 * 1024..=spare::BYTES;
@@ -95,7 +98,7 @@ impl Task {
     fn make_room(&mut self) {
         let kept = self.carry.len();
         let room = self.large_read.saturating_sub(kept);
-        let room = room.max(self.missing).max(READ_BYTES_MAX / 2);
+        let room = room.max(self.missing + ROOM_BYTES_MIN);
         if !self.carry.try_reclaim(room) {
             let is_busy = self.large_read > *LARGE_READ_BYTES.start();
             let mut larger = if is_busy && kept + room <= spare::BYTES {
@@ -109,7 +112,7 @@ impl Task {
     }
 
     fn read_more(&mut self) -> io::Result<(usize, usize)> {
-        if self.carry.capacity() - self.carry.len() < self.missing.max(READ_BYTES_MAX / 2) {
+        if self.carry.capacity() - self.carry.len() < self.missing.max(ROOM_BYTES_MIN) {
             self.make_room();
         }
         let room = self.carry.capacity() - self.carry.len();
@@ -174,7 +177,7 @@ impl Task {
                     if bytes.len() + self.missing >= SHARE_BYTES_MIN {
                         self.large = true;
                         self.carry
-                            .reserve(self.large_read.max(bytes.len() + self.missing));
+                            .reserve(self.large_read.max(bytes.len() + self.missing + ROOM_BYTES_MIN));
                     }
                     self.carry.extend_from_slice(bytes);
                     count_copy(bytes.len());

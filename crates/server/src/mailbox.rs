@@ -22,8 +22,10 @@ pub(crate) struct Gate {
     limit: usize,
     opened: Notify,
     closed: AtomicBool,
-    /// When a producer first found it full since its bytes last fell, nanoseconds; 0 if none has.
+    /// When a producer first found it full since its last progress, nanoseconds; 0 if none has.
     full_since: AtomicU64,
+    /// Its bytes at that time. Only fewer are progress: messages that pass the gate raise and lower the count too.
+    full_at: AtomicUsize,
     /// Whether its owner refuses input beyond a further bound, so that producers may pass it.
     sheds: bool,
 }
@@ -59,6 +61,7 @@ impl Gate {
             opened: Notify::new(),
             closed: AtomicBool::new(false),
             full_since: AtomicU64::new(0),
+            full_at: AtomicUsize::new(0),
             sheds,
         })
     }
@@ -84,7 +87,9 @@ impl Gate {
 
     fn changed(&self, before: usize, after: usize) {
         if before > self.limit && after < before {
-            self.full_since.store(0, Ordering::Relaxed);
+            if after <= self.limit || after < self.full_at.load(Ordering::Relaxed) {
+                self.full_since.store(0, Ordering::Relaxed);
+            }
             if after <= self.limit {
                 self.opened.notify_waiters();
             }
@@ -105,6 +110,9 @@ impl Gate {
         let first = self
             .full_since
             .compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
+        if first.is_ok() {
+            self.full_at.store(self.bytes(), Ordering::Relaxed);
+        }
         first.is_err_and(|since| now.saturating_sub(since) > STALL_NS)
     }
 
@@ -262,10 +270,12 @@ mod tests {
         let gate = Gate::shedding(10);
         let since = || gate.full_since.load(Ordering::Relaxed);
         gate.set(20);
+        assert!(!gate.is_stalled());
         gate.full_since.store(1, Ordering::Relaxed);
         gate.set(30);
-        assert_eq!(since(), 1);
         gate.set(29);
+        assert_eq!(since(), 1);
+        gate.set(19);
         assert_eq!(since(), 0);
         assert!(!gate.may_be_passed());
     }

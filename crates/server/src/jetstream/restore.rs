@@ -123,6 +123,7 @@ impl Incoming {
     /// Stops listening and removes the file.
     pub(super) fn end(&self, account: &JsAccount) {
         account.account.unsubscribe_all(&[Arc::clone(&self.sub)]);
+        self.mailbox.close();
         let _gone = std::fs::remove_file(&self.path);
     }
 }

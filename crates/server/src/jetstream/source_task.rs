@@ -215,6 +215,7 @@ impl SourceTask<'_> {
         let done = self.cross(source, &mailbox, &reply).await;
         self.account.account.unsubscribe(&deliveries);
         home.unsubscribe(&answers);
+        mailbox.close();
         done
     }
 

@@ -546,7 +546,7 @@ impl Store {
         self.context.journal.stats()
     }
 
-    /// Time that the journal's write and sync in progress have taken so far; zero without one.
+    /// Time for which entries have waited for the journal's disk; zero if none do.
     #[must_use]
     pub fn writing_for(&self) -> Duration {
         self.context.journal.writing_for()

@@ -17,7 +17,7 @@ use crate::clock;
 
 /// Interval of the maintenance.
 const LOOK: Duration = Duration::from_secs(1);
-/// Time of one write and sync after which the disk counts as hung.
+/// Wait of an entry after which the disk counts as hung.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
 /// Time after which a lasting failure is logged again.
 const REPEAT: Duration = Duration::from_secs(60);

@@ -66,6 +66,7 @@ pub(super) struct Beat {
     /// Whether its JetStream has stopped for lame duck mode.
     #[prost(bool, tag = "7")]
     pub(super) is_leaving: bool,
+    /// Whether a write to its disk has not ended for long.
     #[prost(bool, tag = "8")]
     pub(super) disk_hangs: bool,
 }

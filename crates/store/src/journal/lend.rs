@@ -1,16 +1,17 @@
 //! Lends small rounds to a thread of the caller. Waking the journal's thread and being woken by it takes longer than the
 //! sync of a quick disk. The journal's thread watches meanwhile, and takes over when a round is left undone.
 
+use std::cell::Cell;
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 
 use super::writer::Writer;
 use super::{Queue, Shared};
 
-/// Most bytes of a lent round. Publishers with more in flight gain more from a disk that works while they are read.
+/// Most bytes of a lent round. Larger ones go to the journal's thread, so that the borrower reads on during the sync.
 pub(super) const BYTES_MAX: usize = 64 * 1024;
 /// The same for entries of replicas, whose worker has earlier entries to send or apply meanwhile.
 pub(super) const REPLICA_BYTES_MAX: usize = 12 * 1024;
@@ -20,6 +21,15 @@ const SYNC_MAX: Duration = Duration::from_micros(500);
 const WATCH: Duration = Duration::from_millis(2);
 /// Weight of the last sync in the average, as a divisor.
 const AVERAGE_SHARE: u32 = 8;
+
+thread_local! {
+    static IS_WRITING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this thread writes a lent round, for which the journal's thread would wait.
+pub(super) fn is_writing() -> bool {
+    IS_WRITING.get()
+}
 
 /// A caller that has time to write rounds of the journal itself. See [`Store::lend_rounds`](crate::Store::lend_rounds).
 pub trait Borrower: Send + Sync {
@@ -79,10 +89,11 @@ impl Rounds {
         }
         queue.lending.is_promised = false;
         queue.lending.begun += 1;
-        queue.bytes = 0;
-        let pending = std::mem::take(&mut queue.pending);
+        let pending = queue.take_pending();
         drop(queue);
+        IS_WRITING.set(true);
         writer.write_entries(pending);
+        IS_WRITING.set(false);
         writer.mark_if_cached();
         writer.update_witness(false);
         if !writer.may_lend() {
@@ -95,6 +106,7 @@ impl Rounds {
 impl Shared {
     /// Finds a thread for the entry that was just queued; the borrower's only for a round of up to `bytes_max`.
     pub(super) fn announce(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
+        queue.since.get_or_insert_with(Instant::now);
         let is_lent = queue.lending.is_open
             && queue.bytes <= bytes_max
             && (queue.lending.is_promised || self.borrower.get().is_some_and(|b| b.offer()));
@@ -157,7 +169,6 @@ impl Writer {
 mod tests {
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
     use std::thread::{ThreadId, current};
-    use std::time::Instant;
 
     use bytes::Bytes;
 

@@ -99,6 +99,8 @@ pub(crate) struct Pending {
 struct Queue {
     pending: Vec<Pending>,
     bytes: usize,
+    /// When the first of `pending` came.
+    since: Option<Instant>,
     released: Vec<(GroupId, Option<LogIndex>)>,
     erasures: Vec<Erasure>,
     /// A segment or a checkpoint found no space.
@@ -116,6 +118,11 @@ impl Queue {
     const fn has_chores(&self) -> bool {
         let is_asked = !self.flush.is_empty() || !self.released.is_empty() || !self.erasures.is_empty();
         is_asked || self.is_full || self.stop
+    }
+
+    fn take_pending(&mut self) -> Vec<Pending> {
+        (self.bytes, self.since) = (0, None);
+        std::mem::take(&mut self.pending)
     }
 
     const fn is_idle(&self) -> bool {
@@ -427,9 +434,10 @@ impl Journal {
         std::mem::take(&mut self.shared.troubles.lock())
     }
 
-    /// Time that the write in progress has taken so far.
+    /// Time for which the round in progress has been written, or the next has waited.
     pub(crate) fn writing_for(&self) -> Duration {
-        let since = *self.shared.writing_since.lock();
+        let writing = *self.shared.writing_since.lock();
+        let since = writing.into_iter().chain(self.shared.queue.lock().since).min();
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
@@ -443,8 +451,9 @@ impl Journal {
         self.shared.wake.notify_one();
         self.step();
         let thread = self.thread.lock().take();
-        // The thread itself may drop the last reference; it ends by itself then.
-        if let Some(thread) = thread.filter(|t| t.thread().id() != std::thread::current().id()) {
+        // A completion may drop the last reference; the thread ends by itself then.
+        let is_other = |t: &std::thread::JoinHandle<()>| t.thread().id() != std::thread::current().id();
+        if let Some(thread) = thread.filter(|t| is_other(t) && !lend::is_writing()) {
             let _panicked = thread.join();
         }
     }

@@ -33,9 +33,8 @@ pub(super) struct Work {
 
 impl Work {
     fn take(queue: &mut Queue) -> Self {
-        queue.bytes = 0;
         Self {
-            pending: std::mem::take(&mut queue.pending),
+            pending: queue.take_pending(),
             released: std::mem::take(&mut queue.released),
             erasures: std::mem::take(&mut queue.erasures),
             flush: std::mem::take(&mut queue.flush),

@@ -1,4 +1,4 @@
-//! The journal's thread: writes all waiting entries, syncs once and completes them, while the next round gathers. A
+//! The journal's writer: writes all waiting entries, syncs once and completes them, while the next round gathers. A
 //! failed sync ends all writing. A full disk refuses messages until there is space, while commands continue in the
 //! reserved space.
 

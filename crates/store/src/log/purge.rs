@@ -3,6 +3,7 @@
 use natterjack_subject::{Filter, FilterSet};
 
 use super::StreamLog;
+use super::layout::WholeBatches;
 use crate::ids::Seq;
 use crate::traits::{Purge, Removed};
 
@@ -59,6 +60,7 @@ impl StreamLog {
             segment.live_bytes = 0;
         }
         self.tail.iter_mut().for_each(|record| *record = None);
+        self.whole_batches = WholeBatches::default();
         self.uncopied.clear();
         self.subjects.reset(&self.worker);
         self.ttl.clear();

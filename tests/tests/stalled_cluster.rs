@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use natterjack_tests::patient::{api, fill};
-use natterjack_tests::{
-    Flood, Outcome, Server, StallingDisk, cluster_of, eventually, padded_publish, run_within,
-};
+use natterjack_tests::{Flood, Outcome, Server, StallingDisk, cluster_of, eventually, run_within};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -51,8 +49,11 @@ impl Rig {
     /// Floods the leader while its disk hangs, and waits for all messages afterwards.
     async fn flood_leader(&self) -> Outcome {
         let (server, disk) = (&self.servers[self.leader], &self.disks[self.leader]);
+        // Large messages reach the bound long before the leader gives its disk up.
+        let size = 512 * 1024;
+        let publish = format!("PUB S {size}\r\n{}\r\n", " ".repeat(size));
         disk.stall()?;
-        let flood = Flood::until_held(server, padded_publish("S")).await;
+        let flood = Flood::until_held(server, publish).await;
         disk.resume()?;
         let last = 1 + flood?.finish().await?;
         let client = server.client().await?;

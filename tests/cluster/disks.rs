@@ -9,8 +9,9 @@ use rustix::process::Signal;
 
 use crate::servers::Cluster;
 
-/// Size of a disk whose power can be cut. It is in memory, and takes what is written to it.
-const DISK: &str = "512M";
+/// Size of a disk whose power can be cut. It is in memory, and takes what is written to it. Random faults leave
+/// damaged files on it, which servers keep.
+const DISK: &str = "2G";
 
 /// The kernel's call that has ext4 forget all that is not on the disk, its own journal included (`EXT4_IOC_SHUTDOWN`).
 const CUT: &str = "import fcntl, os, struct, sys

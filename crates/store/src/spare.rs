@@ -22,6 +22,9 @@ struct State {
 #[derive(Debug)]
 struct Spares(Mutex<State>);
 
+// A panic cannot leave the list half changed, and `BatchBuilder` has been unwind safe since its release.
+impl std::panic::RefUnwindSafe for Spares {}
+
 impl Spares {
     const fn new() -> Self {
         Self(Mutex::new(State {
@@ -92,6 +95,11 @@ impl Drop for Buffer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const _: fn() = || {
+        const fn is_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe + Send + Sync + Unpin>() {}
+        is_safe::<crate::BatchBuilder>();
+    };
 
     #[test]
     fn buffers_are_kept_up_to_a_limit_while_one_is_in_use() {

@@ -44,7 +44,12 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
             settled(cluster, 3).await?;
         }
         match suffer(cluster, &load, fault, n).await {
-            Ok(gap) => (faults, worst) = (faults + 1, worst.max(gap)),
+            Ok(gap) => {
+                if gap > worst {
+                    crate::say(&format!("The longest pause so far: {gap:.1} s"));
+                }
+                (faults, worst) = (faults + 1, worst.max(gap));
+            }
             // Chance may pick files that have not changed since their copy. Such a fault is not counted.
             Err(error) if error.is::<harm::Unharmed>() => fault.end(cluster, n).await?,
             Err(error) => return Err(error),

@@ -55,8 +55,8 @@ fn append(group: &Log, log: &mut dyn MsgStore) {
     log.append(&entry, &mut Unheard);
 }
 
-#[test]
-fn sizes_of_unreadable_messages_are_known() {
+/// Stores all messages in segments, and closes the store.
+fn closed_store() -> SimDisk {
     let disk = SimDisk::default();
     let store = open(&disk);
     let (group, mut log) = store.create_stream(STREAM, &options()).unwrap();
@@ -66,6 +66,12 @@ fn sizes_of_unreadable_messages_are_known() {
     log.upkeep(1 << 40);
     store.shutdown();
     drop((group, log));
+    disk
+}
+
+#[test]
+fn sizes_of_unreadable_messages_are_known() {
+    let disk = closed_store();
     for (path, len) in disk.files() {
         // All behind the header of the file.
         if path.extension().is_some_and(|e| e == "dat") {
@@ -166,15 +172,7 @@ fn a_truncated_replica_needs_a_checkpoint_at_the_same_index() {
 
 #[test]
 fn counts_are_right_after_a_short_segment_is_truncated() {
-    let disk = SimDisk::default();
-    let store = open(&disk);
-    let (group, mut log) = store.create_stream(STREAM, &options()).unwrap();
-    append(&group, log.as_mut());
-    log.checkpoint(group.last_index(), b"".as_slice().into());
-    store.flush();
-    log.upkeep(1 << 40);
-    store.shutdown();
-    drop((group, log));
+    let disk = closed_store();
     let mut segments = disk.files();
     segments.retain(|(path, _)| path.extension().is_some_and(|e| e == "dat"));
     segments.sort_unstable();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 use natterjack_client::{Client, Server};
+use natterjack_jetstream::limits::REPLICAS_MAX;
 use natterjack_jsapi::errors;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,8 +19,6 @@ const SERVERS_MAX: u64 = 9;
 const TRIES: u32 = 3;
 /// Longest wait for the cluster to form.
 const FORMING: Duration = Duration::from_secs(30);
-/// Most replicas of a stream.
-const REPLICAS_MAX: usize = 5;
 /// Stream that is created and deleted to find out whether the cluster has formed.
 const PROBE: &str = "DEV_PROBE";
 
@@ -122,7 +121,8 @@ async fn await_members(urls: &[String]) -> anyhow::Result<()> {
         client.close().await;
     }
     let client = Client::connect(urls[0].as_str()).await?;
-    let config = json!({"name": PROBE, "storage": "memory", "num_replicas": urls.len().min(REPLICAS_MAX)});
+    let replicas = i64::try_from(urls.len())?.min(REPLICAS_MAX);
+    let config = json!({"name": PROBE, "storage": "memory", "num_replicas": replicas});
     insist(
         &client,
         &format!("STREAM.CREATE.{PROBE}"),

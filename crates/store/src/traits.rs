@@ -158,6 +158,8 @@ pub trait MsgStore: Send + Debug {
     fn set_limits(&mut self, limits: Limits, removed: &mut dyn Removed);
     /// Sets whether new segments are compressed; existing ones are not changed. No effect in memory.
     fn set_compression(&mut self, on: bool);
+    /// Sets whether new messages are unlikely to be read, as on a follower. They may bypass the system's cache then.
+    fn set_unread(&mut self, _is_unread: bool) {}
 
     /// Current messages and bytes.
     fn state(&self) -> State;

@@ -147,8 +147,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// As the disk says.
     fn fill(&self, len: u64) -> io::Result<()> {
         let mut at = self.len()?;
-        let zeros = vec![0; FILL_BYTES + DIRECT_BYTES];
-        let zeros = &zeros[direct_start(&zeros)..][..FILL_BYTES];
+        let mut zeros = staging::Staging::zeros(len.saturating_sub(at))?;
+        let zeros = &zeros.bytes()[..FILL_BYTES];
         while at < len {
             let room = match direct_rest(at) {
                 0 => FILL_BYTES,

@@ -7,6 +7,8 @@ use std::sync::LazyLock;
 
 use memmap2::{Advice, MmapMut};
 
+use super::FILL_BYTES;
+
 /// Size and alignment of a huge page, bytes.
 const HUGE_BYTES: usize = 2 * 1024 * 1024;
 /// A buffer of less than this part of a huge page gets none: clearing one takes longer than such writes gain.
@@ -61,6 +63,15 @@ impl Staging {
             map,
             used: start..start + bytes,
         })
+    }
+
+    /// Zeros for filling `total` bytes in writes of [`FILL_BYTES`].
+    pub(super) fn zeros(total: u64) -> io::Result<Self> {
+        let is_long = total >= HUGE_BYTES as u64;
+        let mut zeros = Self::new(if is_long { HUGE_BYTES } else { FILL_BYTES })?;
+        // Untouched memory maps one small page again and again.
+        zeros.bytes()[0] = 0;
+        Ok(zeros)
     }
 
     pub(super) fn bytes(&mut self) -> &mut [u8] {

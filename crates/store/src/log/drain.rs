@@ -75,6 +75,8 @@ pub(super) struct Jobs {
     pub(super) scrubbing: Option<Scrubbing>,
     /// Number of page faults that failed, as of the last check.
     pub(super) faults: u64,
+    /// Whether the owner expects nobody to read new messages.
+    pub(super) is_unread: bool,
 }
 
 /// Messages the journal overwrites.
@@ -199,6 +201,8 @@ impl StreamLog {
             at: job.at,
             parts: job.laid.parts.clone(),
             count: job.laid.count,
+            // A removal reads its message.
+            is_unread: self.jobs.is_unread && !self.jobs.removed && !self.jobs.removed_at_checkpoint,
         };
         let cap = self.segment_bytes + DRAIN_BYTES;
         let (failed, unwritten) = (Arc::clone(&job.failed), Arc::clone(&self.jobs.unwritten));

@@ -241,6 +241,10 @@ impl MsgStore for StreamLog {
         }
     }
 
+    fn set_unread(&mut self, is_unread: bool) {
+        self.jobs.is_unread = is_unread;
+    }
+
     fn state(&self) -> State {
         let mut state = self.state;
         state.num_subjects = self.subjects.len() as u64;

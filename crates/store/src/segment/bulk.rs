@@ -1,5 +1,5 @@
-//! Writes large messages to a segment with direct I/O. They are in memory already, where consumers that keep up read
-//! them, so the system's cache would only displace other data.
+//! Writes large or unread messages to a segment with direct I/O. Consumers that keep up read them from memory before that,
+//! so the system's cache would only displace other data.
 
 use std::io::{self, IoSlice};
 
@@ -25,19 +25,20 @@ impl Default for Bulk {
 }
 
 impl Bulk {
-    /// Writes `parts`, of `total` bytes, at `at`; `large` says whether their records are.
+    /// Writes `parts`, of `total` bytes, at `at`; `may_bypass` allows direct I/O. Returns whether it was used.
     pub(super) fn write(
         &self,
         file: &dyn DiskFile,
         parts: &[Bytes],
         total: u64,
-        large: bool,
+        may_bypass: bool,
         at: u64,
-    ) -> io::Result<()> {
-        if total < BULK_BYTES_MIN || !large {
-            return write_plain(file, parts, at);
+    ) -> io::Result<bool> {
+        if total < BULK_BYTES_MIN || !may_bypass {
+            return write_plain(file, parts, at).map(|()| false);
         }
-        self.0.lock().write(file, at, parts.iter().map(Bytes::as_ref))
+        self.0.lock().write(file, at, parts.iter().map(Bytes::as_ref))?;
+        Ok(true)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Collects the subjects of a segment while large messages are written to it, so that its index needs no second read.
-//! Small messages are too many to remember.
+//! Collects the subjects of a segment while messages are written to it past the system's cache, so that its index needs no
+//! second read.
 
 use std::hash::BuildHasher;
 
@@ -185,8 +185,8 @@ impl Default for Progress {
 }
 
 impl Gathered {
-    /// Adds the records of `parts`, which were written at `at`.
-    pub(super) fn note(&self, base: Seq, at: u64, parts: &[Bytes]) {
+    /// Adds the records of `parts`, which were written at `at`; `with_heads` for large ones.
+    pub(super) fn note(&self, base: Seq, at: u64, parts: &[Bytes], with_heads: bool) {
         let mut progress = self.0.lock();
         if progress.end != at {
             return;
@@ -194,10 +194,22 @@ impl Gathered {
         for part in parts {
             for (_, record) in record::iterate_by(part, RecordView::frame) {
                 let slot = u32::try_from(record.seq().0.saturating_sub(base.0)).unwrap_or(u32::MAX);
-                progress.subjects.note_record(record, slot);
+                if with_heads {
+                    progress.subjects.note_record(record, slot);
+                } else {
+                    progress.subjects.note(record.subject(), slot);
+                }
             }
             progress.end += part.len() as u64;
         }
+    }
+
+    /// Frees the subjects, since the next records are not added.
+    pub(super) fn give_up(&self) {
+        *self.0.lock() = Progress {
+            end: u64::MAX,
+            ..Progress::default()
+        };
     }
 
     /// Takes the subjects of all records up to `len`, if complete.

@@ -105,6 +105,8 @@ pub(crate) struct NewRecords {
     /// Their bytes; a part may hold several.
     pub(crate) parts: Vec<Bytes>,
     pub(crate) count: usize,
+    /// Whether nobody is likely to read them.
+    pub(crate) is_unread: bool,
 }
 
 /// Appends records to a segment. Its file doubles as it grows, up to `cap` bytes.
@@ -113,10 +115,10 @@ pub(crate) fn append(
     file: Option<Arc<dyn DiskFile>>,
     blocks: Option<Arc<Blocks>>,
     gathered: &Gathered,
-    NewRecords { at, parts, count }: &NewRecords,
+    records: &NewRecords,
     cap: u64,
 ) -> io::Result<Appended> {
-    let (at, count) = (*at, *count);
+    let (at, parts) = (records.at, &records.parts);
     if let Some(blocks) = blocks {
         blocks.append(target.disk.as_ref(), at, parts)?;
         return Ok(Appended {
@@ -125,7 +127,7 @@ pub(crate) fn append(
         });
     }
     let total: u64 = parts.iter().map(|r| r.len() as u64).sum();
-    let large = are_large(count, total);
+    let large = are_large(records.count, total);
     let file = match file {
         Some(file) => file,
         None => {
@@ -146,9 +148,11 @@ pub(crate) fn append(
         }
     }
     let bulk = &target.pool.bulk;
-    bulk.write(file.as_ref(), parts, total, large, at)?;
-    if large {
-        gathered.note(target.id.base, at, parts);
+    let is_direct = bulk.write(file.as_ref(), parts, total, large || records.is_unread, at)?;
+    if large || is_direct {
+        gathered.note(target.id.base, at, parts, large);
+    } else {
+        gathered.give_up();
     }
     let len = usize::try_from(file.len()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     let data = target.content(file.as_ref(), len)?.into();

@@ -1,7 +1,7 @@
 //! Sends a member its entries ahead of its answers, so that a leader does not wait for one disk before it uses the next.
 //!
 //! ```text
-//!   openraft's requests ─▶ news of a commit wait for entries to go with ─▶ sent in order ─▶ answers in order ─▶ openraft
+//!   openraft's requests ─▶ news of a commit, and spare entries, wait for more ─▶ sent in order ─▶ answers in order ─▶ openraft
 //! ```
 
 use std::collections::VecDeque;
@@ -15,9 +15,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesOrdered, Stream};
 use futures_util::{FutureExt as _, StreamExt as _};
+use natterjack_store::EntryBody;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
 use openraft::{AsyncRuntime, Instant as _};
 
+use super::body::Body;
 use super::network::{Connection, Transport, Way};
 use super::types::{MemberTypes, RaftLogId};
 
@@ -25,6 +27,14 @@ use super::types::{MemberTypes, RaftLogId};
 const AHEAD_MAX: usize = 7;
 /// Time for which news of a commit wait for entries to go with.
 const NEWS_WAIT: Duration = Duration::from_millis(2);
+/// Time for which a follower that a quorum does not need waits for more entries.
+const SPARE_WAIT: Duration = Duration::from_millis(2);
+/// Fewest messages of a batch. Followers wait only while batches come, since they gain little otherwise.
+const BATCH_MESSAGES_MIN: u32 = 16;
+/// Time without a batch after which followers stop waiting.
+const BATCHES_END: Duration = Duration::from_millis(10);
+/// Most bytes of a request that waits: larger ones gain nothing from sharing a sync.
+const SPARE_BYTES_MAX: usize = 96 * 1024;
 /// No more requests follow one that has been without an answer for so long. openraft takes an answer for one to all
 /// requests made before it came, and a leader must not think for longer that it was heard.
 const LATE: Duration = Duration::from_millis(100);
@@ -38,14 +48,37 @@ struct Sent<Rt: AsyncRuntime> {
     at: Rt::Instant,
     prev: Option<RaftLogId>,
     last: Option<RaftLogId>,
+    /// Whether it has entries that waited.
+    has_waited: bool,
 }
 
 /// A request that is not sent yet, and the end of its wait.
 struct Next<Rt: AsyncRuntime> {
     request: AppendEntriesRequest<MemberTypes<Rt>>,
     wait: Option<Pin<Box<Wait<Rt>>>>,
+    /// Whether its entries wait, or have waited, for more.
+    is_spare: bool,
     /// The request as it is sent, once its wait is over.
     body: Option<Bytes>,
+}
+
+/// Number of messages in `request`, if it has nothing else and is small enough to wait.
+fn small_messages<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Option<u32> {
+    let (mut messages, mut bytes) = (0_u32, 0);
+    for entry in &request.entries {
+        let Body::Entry(EntryBody::Messages(batch)) = &entry.payload else {
+            return None;
+        };
+        messages = messages.saturating_add(batch.count);
+        bytes += batch.body.len();
+    }
+    (messages > 0 && bytes <= SPARE_BYTES_MAX).then_some(messages)
+}
+
+/// Last entry of `request`, or the one that it follows.
+fn last_of<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Option<RaftLogId> {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    last.or(request.prev_log_id)
 }
 
 /// Requests and answers of one connection, until one fails.
@@ -58,6 +91,10 @@ pub(super) struct Appends<Rt: AsyncRuntime, S, T> {
     answers: FuturesOrdered<BoxFuture<'static, Answer<Rt>>>,
     /// Way of the last request.
     way: Way,
+    /// Whether the last answer to a request that did not wait came within [`SPARE_WAIT`].
+    was_prompt: bool,
+    /// Time of the last request with a batch of messages.
+    batched_at: Option<Rt::Instant>,
 }
 
 impl<Rt, S, T> Appends<Rt, S, T>
@@ -74,12 +111,17 @@ where
             sent: VecDeque::new(),
             answers: FuturesOrdered::new(),
             way: Way::Quick,
+            was_prompt: false,
+            batched_at: None,
         }
     }
 
     /// The next answer. Nothing follows a failure, or an answer that a request was not taken as a whole.
     pub(super) async fn answer(mut self) -> Option<(Told<Rt>, Option<Self>)> {
         let (answer, sent) = poll_fn(|context| self.poll(context)).await?;
+        if !sent.has_waited {
+            self.was_prompt = sent.at.elapsed() < SPARE_WAIT;
+        }
         let told = answer.map(|answer| answer.into_stream_result(sent.prev, sent.last));
         let goes_on = matches!(&told, Ok(Ok(matching)) if *matching == sent.last);
         Some((told, goes_on.then_some(self)))
@@ -105,7 +147,7 @@ where
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let is_late = self.sent.front().is_some_and(|sent| sent.at.elapsed() > LATE);
         let is_full = is_late || self.sent.len() >= AHEAD_MAX;
-        let is_news = |next: &Next<Rt>| next.wait.is_some();
+        let is_news = |next: &Next<Rt>| next.wait.is_some() && !next.is_spare;
         if is_full || !self.next.as_ref().is_none_or(is_news) {
             return Poll::Pending;
         }
@@ -118,11 +160,15 @@ where
         match request {
             // It says what news held back before it say.
             Some(request) => {
-                let is_news = request.entries.is_empty();
-                let wait = is_news.then(|| Box::pin(Rt::timeout(NEWS_WAIT, pending())));
+                let is_spare = self.may_wait(&request);
+                let wait = match () {
+                    () if request.entries.is_empty() => Some(NEWS_WAIT),
+                    () => is_spare.then_some(SPARE_WAIT),
+                };
                 self.next = Some(Next {
                     request,
-                    wait,
+                    wait: wait.map(|wait| Box::pin(Rt::timeout(wait, pending()))),
+                    is_spare,
                     body: None,
                 });
             }
@@ -136,6 +182,36 @@ where
         Poll::Ready(())
     }
 
+    /// Whether a quorum can commit `request` without this member.
+    fn may_wait(&mut self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> bool {
+        let (Some(messages), Some(last)) = (small_messages(request), last_of(request)) else {
+            return false;
+        };
+        if messages >= BATCH_MESSAGES_MIN {
+            self.batched_at = Some(Rt::Instant::now());
+        }
+        let is_slow = |sent: &Sent<Rt>| sent.has_waited || sent.at.elapsed() >= SPARE_WAIT;
+        let is_prompt = self.was_prompt && !self.sent.iter().any(is_slow);
+        self.batched_at.is_some_and(|at| at.elapsed() < BATCHES_END)
+            && self.connection.may_wait(last, is_prompt)
+    }
+
+    /// Adds the entries that came during its wait to the next request.
+    fn gather(&mut self, context: &mut Context<'_>) {
+        let (Some(next), Some(requests)) = (self.next.as_mut(), self.requests.as_mut()) else {
+            return;
+        };
+        match requests.poll_next_unpin(context) {
+            Poll::Ready(Some(mut later)) if later.prev_log_id == last_of(&next.request) => {
+                next.request.entries.append(&mut later.entries);
+                next.request.leader_commit = later.leader_commit;
+            }
+            // openraft begins another stream from what the answers confirm.
+            Poll::Ready(_) => self.requests = None,
+            Poll::Pending => {}
+        }
+    }
+
     /// Sends the next request when its wait is over and it cannot overtake others.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(next) = self.next.as_mut() else {
@@ -146,7 +222,13 @@ where
                 return Poll::Pending;
             }
             next.wait = None;
+            if next.is_spare {
+                self.gather(context);
+            }
         }
+        let Some(next) = self.next.as_mut() else {
+            return Poll::Pending;
+        };
         let connection = &self.connection;
         let body = next.body.get_or_insert_with(|| connection.encode(&next.request));
         let own = Way::of(body.len());
@@ -158,6 +240,7 @@ where
         let Some(Next {
             request,
             body: Some(body),
+            is_spare,
             ..
         }) = self.next.take()
         else {
@@ -175,11 +258,8 @@ where
         self.sent.push_back(Sent {
             at: Rt::Instant::now(),
             prev: request.prev_log_id,
-            last: request
-                .entries
-                .last()
-                .map(|entry| entry.log_id)
-                .or(request.prev_log_id),
+            last: last_of(&request),
+            has_waited: is_spare,
         });
         Poll::Ready(())
     }
@@ -190,7 +270,7 @@ mod tests {
     use std::sync::Arc;
 
     use futures_util::stream;
-    use natterjack_store::EntryBody;
+    use natterjack_store::{BatchBuilder, NewRecord, Seq};
     use openraft::network::RaftNetworkFactory;
     use openraft::raft::StreamAppendError;
     use openraft_rt_tokio::TokioRuntime;
@@ -200,10 +280,11 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::member::body::{Body, Position, ServerId, Vote};
+    use crate::member::body::{Members, Position, ServerId, Vote};
     use crate::member::mark::Mark;
     use crate::member::network::Network;
     use crate::member::reporter::Reporter;
+    use crate::member::thrift::Thrift;
     use crate::member::types::RaftEntry;
     use crate::member::wire::{Call, Reply, Request, Response};
 
@@ -267,6 +348,15 @@ mod tests {
     }
 
     async fn play() -> Played {
+        play_as(2, &Arc::default()).await
+    }
+
+    /// Plays member `to` of a group of three, whose leader's connections share `thrift`.
+    async fn play_as(to: ServerId, thrift: &Arc<Thrift>) -> Played {
+        let mark = Mark {
+            members: Members::voting([1, 2, 3]),
+            ..Mark::default()
+        };
         let ((requests, mut queue), (heard_by, heard)) = (channel(8), channel(8));
         let ((replies, given), (tell, told)) = (channel(8), channel(8));
         let mut network = Network {
@@ -275,9 +365,10 @@ mod tests {
                 replies: Arc::new(Mutex::new(given)),
             },
             everywhere: Arc::default(),
-            reporter: Arc::new(Reporter::new(1, None, Mark::default(), Box::new(drop))),
+            thrift: Arc::clone(thrift),
+            reporter: Arc::new(Reporter::new(1, None, mark, Box::new(drop))),
         };
-        let connection = RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
+        let connection = RaftNetworkFactory::<Member>::new_client(&mut network, to, &()).await;
         let requests_of_raft = stream::poll_fn(move |context| queue.poll_recv(context));
         tokio::spawn(async move {
             let mut appends = Some(Appends::new(connection, requests_of_raft));
@@ -313,6 +404,76 @@ mod tests {
         // With nothing to go with, they go alone.
         played.requests.try_send(request(3, 3, 1)).unwrap();
         assert_eq!(played.heard.recv().await, Some((3, Way::Quick)));
+    }
+
+    /// Entry `index` with `count` messages.
+    fn messages(index: u64, count: u64) -> AppendEntriesRequest<Member> {
+        let mut batch = BatchBuilder::default();
+        for seq in 1..=count {
+            assert!(batch.push(&NewRecord {
+                seq: Seq(seq),
+                ts_ns: 1,
+                subject: b"s",
+                headers: &[],
+                payload: &[],
+                flags: 0,
+                ttl_s: 0,
+            }));
+        }
+        let mut request = request(index - 1, index, 0);
+        request.entries[0].payload = Body::Entry(EntryBody::Messages(batch.finish()));
+        request
+    }
+
+    impl Played {
+        /// Offers `request`; gives the last index that the member gets without a wait.
+        async fn offer(&mut self, request: AppendEntriesRequest<Member>) -> Option<u64> {
+            self.requests.try_send(request).unwrap();
+            let heard = timeout(Duration::from_millis(1), self.heard.recv()).await;
+            heard.ok().flatten().map(|(index, _)| index)
+        }
+
+        async fn agree(&mut self) -> Option<RaftLogId> {
+            self.replies.try_send(Reply::Whole(true)).unwrap();
+            self.told.recv().await.unwrap().unwrap().unwrap()
+        }
+    }
+
+    /// Two followers that may wait and have answered entry 1 promptly.
+    async fn prompt_pair() -> (Played, Played) {
+        let thrift = Arc::<Thrift>::default();
+        thrift.set(true);
+        let mut pair = (play_as(2, &thrift).await, play_as(3, &thrift).await);
+        for played in [&mut pair.0, &mut pair.1] {
+            assert_eq!(played.offer(messages(1, 1)).await, Some(1));
+            played.agree().await;
+        }
+        pair
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_beyond_the_quorum_gets_batches_together() {
+        let (mut first, mut spare) = prompt_pair().await;
+        assert_eq!(first.offer(messages(2, 20)).await, Some(2));
+        assert_eq!(spare.offer(messages(2, 20)).await, None);
+        spare.requests.try_send(messages(3, 20)).unwrap();
+        // The first follower never answers, and holds nothing up.
+        let heard = timeout(SPARE_WAIT, spare.heard.recv()).await.unwrap();
+        assert_eq!(heard, Some((3, Way::Quick)));
+        assert_eq!(spare.agree().await, Some(id(3)));
+        assert_eq!(first.offer(messages(4, 20)).await, Some(4));
+        assert_eq!(spare.offer(messages(4, 20)).await, Some(4), "the first is slow");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn single_messages_and_commands_never_wait() {
+        let (mut first, mut second) = prompt_pair().await;
+        for next in [messages(2, 1), request(2, 3, 1)] {
+            for played in [&mut first, &mut second] {
+                assert!(played.offer(next.clone()).await.is_some());
+                played.agree().await;
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -22,6 +22,7 @@ mod reporter;
 mod settings;
 mod stand_in;
 mod storage;
+mod thrift;
 mod types;
 mod wire;
 
@@ -57,6 +58,7 @@ use network::Network;
 use proposer::{Proposal, Proposer, send};
 use reporter::Reporter;
 use storage::RaftLog;
+use thrift::Thrift;
 use types::MemberTypes;
 use wire::{Call, Here, Reply, Request, Response};
 
@@ -123,6 +125,7 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     is_changing: AtomicBool,
     /// Last entry that all members have: leaders find it out and tell the others.
     everywhere: Arc<AtomicU64>,
+    thrift: Arc<Thrift>,
     lacks: Mutex<Option<Lack>>,
     /// Term of a leadership transfer that the other member did not accept.
     handed: AtomicU64,
@@ -181,7 +184,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             reporter: Arc::clone(&reporter),
         };
         let settings = settings::settings().validate().map_err(io::Error::other)?;
-        let everywhere = Arc::default();
+        let (everywhere, thrift) = (Arc::default(), Arc::default());
         let caller = transport.clone();
         let call: doubt::Caller = Box::new(move |to, request| {
             let caller = caller.clone();
@@ -190,6 +193,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let network = Network {
             transport,
             everywhere: Arc::clone(&everywhere),
+            thrift: Arc::clone(&thrift),
             reporter: Arc::clone(&reporter),
         };
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
@@ -204,6 +208,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             reporter,
             is_changing: AtomicBool::new(false),
             everywhere,
+            thrift,
             lacks: Mutex::default(),
             handed: AtomicU64::new(0),
             has_heard: AtomicBool::new(false),
@@ -230,6 +235,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             body: Body::Entry(body),
             flight: Some(flight),
         });
+    }
+
+    /// Sets whether followers that a quorum does not need may get batches of messages a few milliseconds late, several
+    /// at once. That suits groups whose followers serve no reads; at the start they may not.
+    pub fn let_followers_lag(&self, may_lag: bool) {
+        self.thrift.set(may_lag);
     }
 
     /// Whether this member leads in `term`, and a quorum has said so too recently to have elected another. The driver's

@@ -21,7 +21,8 @@ use prost::Message;
 use super::appends::Appends;
 use super::body::ServerId;
 use super::reporter::Reporter;
-use super::types::{MemberTypes, RaftSnapshot, RaftVote};
+use super::thrift::{Thrift, Turn};
+use super::types::{MemberTypes, RaftLogId, RaftSnapshot, RaftVote};
 use super::wire::{Append, Ask, Call, Hand, Lacks, Reply, Request, Response};
 
 /// Carries requests of one group to its other members.
@@ -65,6 +66,7 @@ pub(super) struct Network<T> {
     pub(super) transport: T,
     /// Last entry that all members have, sent to followers.
     pub(super) everywhere: Arc<AtomicU64>,
+    pub(super) thrift: Arc<Thrift>,
     /// Knows the last committed entry, which followers get too.
     pub(super) reporter: Arc<Reporter>,
 }
@@ -75,6 +77,7 @@ pub(super) struct Connection<T> {
     to: ServerId,
     transport: T,
     everywhere: Arc<AtomicU64>,
+    thrift: Arc<Thrift>,
     reporter: Arc<Reporter>,
 }
 
@@ -86,6 +89,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             to,
             transport: self.transport.clone(),
             everywhere: Arc::clone(&self.everywhere),
+            thrift: Arc::clone(&self.thrift),
             reporter: Arc::clone(&self.reporter),
         }
     }
@@ -108,6 +112,19 @@ impl<T: Transport> Connection<T> {
         response
             .reply
             .ok_or_else(|| io::Error::other("an answer without content"))
+    }
+
+    /// Whether the member may wait for the entries up to `last`, see [`Thrift::may_wait`].
+    pub(super) fn may_wait(&self, last: RaftLogId, is_prompt: bool) -> bool {
+        self.reporter.with_members(|leader, members| {
+            self.thrift.may_wait(&Turn {
+                members,
+                leader,
+                to: self.to,
+                last,
+                is_prompt,
+            })
+        })
     }
 
     /// A request of openraft as it is sent.

@@ -237,6 +237,11 @@ impl Reporter {
         mark
     }
 
+    /// Calls `look` with this member's number and the applied members.
+    pub(super) fn with_members<T>(&self, look: impl FnOnce(ServerId, &Members) -> T) -> T {
+        look(self.me, &self.state.lock().mark.members)
+    }
+
     /// Last entry that was reported as committed, or applied before the member started.
     pub(super) fn last_committed(&self) -> Option<LogIndex> {
         let state = self.state.lock();

@@ -31,6 +31,7 @@ impl StreamTask {
     pub(super) fn upkeep(&mut self, now: Now) {
         let upkeep = self.group.store().upkeep(now.wall_ns);
         self.purge_log();
+        self.spare_followers();
         let due = self.group.store().next_upkeep_ns().map(|at| {
             let left = u64::try_from(at.saturating_sub(now.wall_ns)).unwrap_or(0);
             left.max(UPKEEP_NS)

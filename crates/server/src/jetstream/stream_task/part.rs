@@ -173,6 +173,16 @@ impl StreamTask {
         }
     }
 
+    /// Saves followers work that only reads would need, unless they answer direct gets or serve consumers.
+    pub(super) fn spare_followers(&mut self) {
+        let Log::Member(part) = &self.log else { return };
+        let config = self.group.stream().config();
+        let is_read = config.allow_direct || config.mirror_direct || self.stream.has_away();
+        part.member.let_followers_lag(!is_read);
+        let is_unread = self.follows && !is_read && self.group.consumers().is_empty();
+        self.group.store().set_unread(is_unread);
+    }
+
     /// Publishes the configuration after an entry changed it.
     pub(super) fn note_config(&mut self) {
         if *self.stream.config() == *self.group.stream().config() {

@@ -1,5 +1,6 @@
 //! Servers that have streams together: three processes, clients that know one of them, and servers that go and come back.
 
+mod bursts;
 mod cluster_accounts;
 mod cluster_requests;
 mod consumer_leaders;

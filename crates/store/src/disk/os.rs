@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{Disk, DiskFile};
 use crate::segment::map;
@@ -43,11 +44,11 @@ impl Disk for OsDisk {
             .create(true)
             .truncate(false)
             .open(path)?;
-        Ok(Arc::new(OsFile(file)))
+        Ok(Arc::new(OsFile::new(file)))
     }
 
     fn open_existing(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(OsFile(
+        Ok(Arc::new(OsFile::new(
             OpenOptions::new().read(true).write(true).open(path)?,
         )))
     }
@@ -113,19 +114,41 @@ impl Drop for Counted {
 }
 
 #[derive(Debug)]
-struct OsFile(File);
+struct OsFile {
+    file: File,
+    /// Locked while the file is in direct mode, which counts for all threads.
+    direct: Mutex<()>,
+}
 
 impl OsFile {
+    const fn new(file: File) -> Self {
+        Self {
+            file,
+            direct: Mutex::new(()),
+        }
+    }
+
+    /// Runs a read or write that is not aligned. Direct mode refuses it, so it is repeated after another thread's direct write.
+    fn unaligned<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                let _plain = self.direct.lock();
+                call()
+            }
+            done => done,
+        }
+    }
+
     /// Whether what is written goes past the operating system's memory from now on; `false` if the system refuses that.
     fn set_direct(&self, on: bool) -> bool {
         use rustix::fs::{OFlags, fcntl_setfl};
         // The file was opened without any other flag that this call changes.
-        fcntl_setfl(&self.0, if on { OFlags::DIRECT } else { OFlags::empty() }).is_ok()
+        fcntl_setfl(&self.file, if on { OFlags::DIRECT } else { OFlags::empty() }).is_ok()
     }
 
     fn write_once(&self, slices: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         loop {
-            match rustix::io::pwritev(&self.0, &slices[..slices.len().min(IOV_MAX)], offset) {
+            match rustix::io::pwritev(&self.file, &slices[..slices.len().min(IOV_MAX)], offset) {
                 Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -135,15 +158,30 @@ impl OsFile {
     }
 }
 
+/// Has `write` write the rest of `slices`, from `offset` on, until none is left.
+fn write_all(
+    mut slices: &mut [IoSlice<'_>],
+    mut offset: u64,
+    write: impl Fn(&[IoSlice<'_>], u64) -> io::Result<usize>,
+) -> io::Result<()> {
+    IoSlice::advance_slices(&mut slices, 0);
+    while !slices.is_empty() {
+        let n = write(slices, offset)?;
+        offset += n as u64;
+        IoSlice::advance_slices(&mut slices, n);
+    }
+    Ok(())
+}
+
 impl DiskFile for OsFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let mut read = 0;
         while read < buffer.len() {
-            match self.0.read_at(&mut buffer[read..], offset + read as u64) {
+            match self.unaligned(|| self.file.read_at(&mut buffer[read..], offset + read as u64)) {
                 Ok(0) => break,
                 Ok(n) => read += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -153,21 +191,18 @@ impl DiskFile for OsFile {
         Ok(read)
     }
 
-    fn write_at(&self, mut slices: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
-        IoSlice::advance_slices(&mut slices, 0);
-        while !slices.is_empty() {
-            let n = self.write_once(slices, offset)?;
-            offset += n as u64;
-            IoSlice::advance_slices(&mut slices, n);
-        }
-        Ok(())
+    fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        write_all(slices, offset, |rest, at| {
+            self.unaligned(|| self.write_once(rest, at))
+        })
     }
 
     fn write_direct(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<bool> {
+        let _direct = self.direct.lock();
         if !self.set_direct(true) {
             return Ok(false);
         }
-        let written = self.write_at(slices, offset);
+        let written = write_all(slices, offset, |rest, at| self.write_once(rest, at));
         self.set_direct(false);
         match written {
             // Some file systems take the flag and refuse the write with this error.
@@ -177,7 +212,7 @@ impl DiskFile for OsFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
@@ -186,7 +221,7 @@ impl DiskFile for OsFile {
             return Ok(());
         }
         let mode = rustix::fs::FallocateFlags::empty();
-        match rustix::fs::fallocate(&self.0, mode, now, len - now) {
+        match rustix::fs::fallocate(&self.file, mode, now, len - now) {
             Ok(()) => Ok(()),
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS | rustix::io::Errno::INVAL) => {
                 let zeros = vec![0; ZERO_BYTES];
@@ -203,7 +238,7 @@ impl DiskFile for OsFile {
     }
 
     fn map(&self, len: usize) -> io::Result<Bytes> {
-        Ok(Bytes::from_owner(Counted::new(map::map(&self.0, len)?)))
+        Ok(Bytes::from_owner(Counted::new(map::map(&self.file, len)?)))
     }
 }
 
@@ -211,6 +246,21 @@ impl DiskFile for OsFile {
 mod tests {
     use super::*;
     use crate::disk::{DIRECT_BYTES, read_open};
+
+    #[test]
+    fn reads_beside_direct_writes_succeed() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = OsDisk.open(&folder.path().join("file")).unwrap();
+        file.write_at(&mut [IoSlice::new(b"before")], 0).unwrap();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| file.fill(16 << 20).unwrap());
+            while !writer.is_finished() {
+                let mut read = [0; 5];
+                assert_eq!(file.read_at(&mut read, 1).unwrap(), 5);
+                assert_eq!(&read, b"efore");
+            }
+        });
+    }
 
     #[test]
     fn fill_appends_zeros() {

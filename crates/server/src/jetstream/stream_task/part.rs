@@ -279,6 +279,11 @@ impl StreamTask {
             return;
         }
         if let Some(old) = self.dismiss_member() {
+            let (account, name) = (&self.wire.lane.account.name, &self.stream.name);
+            let why = old.status().failure.unwrap_or_default();
+            tracing::warn!(
+                "The replica of stream '{account} > {name}' joins its group again after a failure: {why}"
+            );
             let mark = old.mark();
             self.start_member(Some(old), mark);
         }

@@ -137,3 +137,26 @@ fn a_replica_replays_messages_under_the_limits_of_their_time() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn deleted_streams_keep_no_journal_files_after_restarts() -> Outcome {
+    /// More than the 16 full files at which the journal asks for checkpoints.
+    const RESTARTS: usize = 22;
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        let client = servers[0].client().await?;
+        // Each start begins a file, which gets entries of a stream.
+        for _ in 0..RESTARTS {
+            done(&servers[0], "STREAM.CREATE.S", &config("S", 3, 10)).await?;
+            state_at(&servers[2], "S", 0).await?;
+            delete(&client, "S").await?;
+            servers[2].terminate().await?;
+            servers[2].restart().await?;
+        }
+        let journal = servers[2].dir().join("store/jetstream/journal");
+        eventually("fewer files than starts", SOON, || async {
+            Ok((std::fs::read_dir(&journal)?.count() < RESTARTS).then_some(()))
+        })
+        .await
+    })
+}

@@ -1,6 +1,6 @@
 //! Streams from before this server joined its cluster. They wait here until the cluster lists them.
 
-use natterjack_jetstream::meta::{Assignment, Change, LocalEntry, META_GROUP};
+use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, LocalEntry, META_GROUP};
 use natterjack_jsapi::stream::Storage;
 use natterjack_raft::member::Mark;
 use natterjack_store::{GroupId, Stray};
@@ -48,8 +48,14 @@ impl JetStream {
             self.meta
                 .change_at_start(Change::Create(Box::new(found.clone())))?;
         }
+        let mut kept = vec![META_GROUP, CLUSTER_GROUP];
+        self.meta.read(|meta| {
+            kept.extend(meta.streams().map(|stream| stream.group));
+            kept.extend(meta.replicas().map(|(_, local)| local));
+        });
         *self.own.lock() = own;
-        Ok(())
+        // The journal still has entries of removed replicas, which would keep its files for ever.
+        self.store.retain(&kept).map_err(|e| e.to_string())
     }
 
     /// Group of a stored replica that is missing in the local list.

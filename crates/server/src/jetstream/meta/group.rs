@@ -127,6 +127,8 @@ pub(crate) struct MetaGroup {
     started: Instant,
     /// Whether the list has reached a leader's commit since then.
     has_reached_leader: AtomicBool,
+    /// Whether JetStream has stopped, and forgotten its replicas.
+    pub(super) has_stopped: AtomicBool,
 }
 
 impl MetaGroup {
@@ -181,6 +183,7 @@ impl MetaGroup {
             known_at_start,
             started: Instant::now(),
             has_reached_leader: AtomicBool::new(false),
+            has_stopped: AtomicBool::new(false),
         });
         group.read(|registry| {
             for assigned in registry.streams() {
@@ -510,6 +513,7 @@ impl MetaGroup {
             }
         }
         self.member().stop().await;
+        self.has_stopped.store(true, Ordering::Release);
         self.held.clear();
     }
 

@@ -2,6 +2,7 @@
 //! time for each name, many names at once. A stream takes a new configuration while it moves, which may take long.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -252,6 +253,9 @@ fn jobs(group: &MetaGroup, jetstream: &JetStream, busy: &Busy) -> Vec<Job> {
     let stored = jetstream.stored_replicas();
     let me = group.peers.me();
     let mut held = group.held.all();
+    if group.has_stopped.load(Ordering::Acquire) {
+        return Vec::new();
+    }
     let mut jobs = Vec::new();
     group.read(|registry| {
         held.retain(|(number, replica)| {

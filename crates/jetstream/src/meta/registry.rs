@@ -1,10 +1,11 @@
 //! The streams of a cluster and their servers: the state machine that all members of the meta group run. Its state depends
 //! on the entries alone, so it is the same on every member.
 
+mod entry;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use natterjack_jsapi::request::Template;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{GoTime, json};
@@ -13,6 +14,7 @@ use natterjack_subject::names::name_hash;
 
 use super::{Meta, TemplateOf, put_template, take_template, take_text};
 use crate::consumer::{put, put_bytes, take, take_bytes};
+pub use entry::{Applied, Entry};
 
 /// Version of the form, far from those of a single server's list.
 const VERSION: u8 = 64;
@@ -166,151 +168,6 @@ impl Origin {
     }
 }
 
-/// An entry of the meta group's log.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub enum Entry {
-    /// A stream is made. Void when its account has one of that name.
-    Create(Box<Assigned>),
-    /// A stream gets another configuration. Void unless it still has the version `seen`.
-    Configure {
-        /// Its group.
-        group: u64,
-        /// The version that was looked at.
-        seen: u64,
-        /// The new one.
-        config: Box<StreamConfig>,
-    },
-    /// A stream is held by other servers from here on.
-    Place {
-        /// Its group.
-        group: u64,
-        /// The servers.
-        members: BTreeSet<u64>,
-        /// Which is to lead.
-        preferred: u64,
-    },
-    /// A stream gets back the servers and copies it had before its last move. Void when it was not moved.
-    Return {
-        /// Its group.
-        group: u64,
-    },
-    /// A stream goes.
-    Delete {
-        /// Its group.
-        group: u64,
-    },
-    /// A template is made.
-    CreateTemplate(Box<TemplateOf>),
-    /// A template goes; its streams go one by one.
-    DeleteTemplate {
-        /// Its account.
-        account: String,
-        /// Its name.
-        name: String,
-    },
-}
-
-/// Outcome of an entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Applied {
-    /// The entry took effect.
-    Done,
-    /// The entry's precondition did not hold, so it changed nothing.
-    Void,
-}
-
-impl Entry {
-    /// The group it changes, if there is one already.
-    #[must_use]
-    pub const fn group(&self) -> Option<u64> {
-        match self {
-            Self::Configure { group, .. }
-            | Self::Place { group, .. }
-            | Self::Return { group }
-            | Self::Delete { group } => Some(*group),
-            Self::Create(_) | Self::CreateTemplate(_) | Self::DeleteTemplate { .. } => None,
-        }
-    }
-
-    /// The entry as bytes.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut out = vec![VERSION];
-        match self {
-            Self::Create(assigned) => {
-                out.push(1);
-                assigned.put(&mut out);
-            }
-            Self::Configure { group, seen, config } => {
-                out.push(2);
-                put(&mut out, *group);
-                put(&mut out, *seen);
-                put_bytes(&mut out, &json::to_vec(&**config));
-            }
-            Self::Place {
-                group,
-                members,
-                preferred,
-            } => {
-                out.push(3);
-                put(&mut out, *group);
-                put_members(&mut out, members, *preferred);
-            }
-            Self::Delete { group } => {
-                out.push(4);
-                put(&mut out, *group);
-            }
-            Self::CreateTemplate(of) => {
-                out.push(5);
-                put_template(&mut out, of);
-            }
-            Self::DeleteTemplate { account, name } => {
-                out.push(6);
-                put_bytes(&mut out, account.as_bytes());
-                put_bytes(&mut out, name.as_bytes());
-            }
-            Self::Return { group } => {
-                out.push(7);
-                put(&mut out, *group);
-            }
-        }
-        Bytes::from(out)
-    }
-
-    /// The entry in `bytes`, if they are one.
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (head, mut rest) = bytes.split_first_chunk::<2>()?;
-        let rest = &mut rest;
-        Some(match head {
-            [VERSION, 1] => Self::Create(Box::new(Assigned::take(rest)?)),
-            [VERSION, 2] => Self::Configure {
-                group: take(rest)?,
-                seen: take(rest)?,
-                config: Box::new(json::from_slice(take_bytes(rest)?).ok()?),
-            },
-            [VERSION, 3] => {
-                let group = take(rest)?;
-                let (members, preferred) = take_members(rest)?;
-                Self::Place {
-                    group,
-                    members,
-                    preferred,
-                }
-            }
-            [VERSION, 4] => Self::Delete { group: take(rest)? },
-            [VERSION, 5] => Self::CreateTemplate(Box::new(take_template(rest)?)),
-            [VERSION, 6] => Self::DeleteTemplate {
-                account: take_text(rest)?,
-                name: take_text(rest)?,
-            },
-            [VERSION, 7] => Self::Return { group: take(rest)? },
-            _ => return None,
-        })
-    }
-}
-
 /// Streams of each server of a cluster, for choosing among them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Load {
@@ -335,6 +192,8 @@ pub struct Registry {
     gone: VecDeque<(u64, GoTime)>,
     /// Previous servers of moved streams, by group, so that a move can be cancelled.
     origins: BTreeMap<u64, Origin>,
+    /// Deleted consumers that their streams still have, by group and name, each with the entry that deleted it.
+    doomed: BTreeMap<u64, BTreeMap<String, u64>>,
 }
 
 impl Registry {
@@ -388,6 +247,12 @@ impl Registry {
     #[must_use]
     pub fn origin(&self, group: u64) -> Option<&Origin> {
         self.origins.get(&group)
+    }
+
+    /// Deleted consumers that a group's stream may still have, each with the entry that deleted it; `None` without any.
+    #[must_use]
+    pub fn doomed(&self, group: u64) -> Option<&BTreeMap<String, u64>> {
+        self.doomed.get(&group)
     }
 
     /// Load of each server.
@@ -451,12 +316,15 @@ impl Registry {
                 let key = (gone.account.clone(), gone.config.name.clone());
                 self.names.remove(&key);
                 self.origins.remove(&group);
+                self.doomed.remove(&group);
                 self.gone.push_back((group, gone.created));
                 if self.gone.len() > GONE_MAX {
                     self.gone.pop_front();
                 }
                 Applied::Done
             }
+            Entry::Doom { group, consumer } => self.doom(index, group, consumer),
+            Entry::Bury { group, upto } => self.bury(group, upto),
             Entry::CreateTemplate(of) => {
                 let key = (of.account.clone(), of.template.name.clone());
                 self.templates.insert(key, *of);
@@ -476,6 +344,26 @@ impl Registry {
         }
         (assigned.group, assigned.version, assigned.placed) = (index, index, index);
         self.insert(assigned);
+        Applied::Done
+    }
+
+    fn doom(&mut self, index: u64, group: u64, consumer: String) -> Applied {
+        let is_doomed = self
+            .doomed(group)
+            .is_some_and(|doomed| doomed.contains_key(&consumer));
+        if is_doomed || !self.streams.contains_key(&group) {
+            return Applied::Void;
+        }
+        self.doomed.entry(group).or_default().insert(consumer, index);
+        Applied::Done
+    }
+
+    fn bury(&mut self, group: u64, upto: u64) -> Applied {
+        let mut doomed = self.doomed.remove(&group).unwrap_or_default();
+        doomed.retain(|_, index| *index > upto);
+        if !doomed.is_empty() {
+            self.doomed.insert(group, doomed);
+        }
         Applied::Done
     }
 
@@ -516,6 +404,13 @@ impl Registry {
             put_bytes(&mut out, &json::to_vec(&origin.config));
             put_members(&mut out, &origin.members, origin.preferred);
         }
+        for (group, doomed) in &self.doomed {
+            for (consumer, index) in doomed {
+                put(&mut out, *group);
+                put(&mut out, *index);
+                put_bytes(&mut out, consumer.as_bytes());
+            }
+        }
         out
     }
 
@@ -550,6 +445,9 @@ impl Registry {
                 preferred,
             };
             registry.origins.insert(group, origin);
+        }
+        while let Some(group) = take(&mut rest) {
+            registry.doom(take(&mut rest)?, group, take_text(&mut rest)?);
         }
         Some(registry)
     }
@@ -631,6 +529,26 @@ mod tests {
     }
 
     #[test]
+    fn a_burial_leaves_later_deletions_of_consumers() {
+        let mut registry = Registry::default();
+        registry.apply(1, create("S", &[1]));
+        let doom = |group, name: &str| Entry::Doom {
+            group,
+            consumer: name.into(),
+        };
+        let entries = (2..).zip([doom(1, "a"), doom(1, "a"), doom(9, "a"), doom(1, "b")]);
+        let outcomes: Vec<Applied> = entries.map(|(at, entry)| registry.apply(at, entry)).collect();
+        assert_eq!(
+            outcomes,
+            [Applied::Done, Applied::Void, Applied::Void, Applied::Done]
+        );
+        registry.apply(6, Entry::Bury { group: 1, upto: 2 });
+        assert_eq!(registry.doomed(1), Some(&[("b".to_owned(), 5)].into()));
+        registry.apply(7, Entry::Delete { group: 1 });
+        assert_eq!(registry.doomed(1), None);
+    }
+
+    #[test]
     fn loads_count_members_and_leaders() {
         let mut registry = Registry::default();
         registry.apply(1, create("S", &[1, 2, 3]));
@@ -669,7 +587,7 @@ mod tests {
         let name = prop_oneof![Just("S"), Just("T"), Just("U")];
         let members = proptest::collection::btree_set(1u64..6, 1..4);
         let entry =
-            (0..7, name, members, 1u64..12, 1u64..12).prop_map(|(kind, name, members, group, seen)| {
+            (0..9, name, members, 1u64..12, 1u64..12).prop_map(|(kind, name, members, group, seen)| {
                 let template = Template {
                     name: name.into(),
                     ..Template::default()
@@ -688,6 +606,11 @@ mod tests {
                     },
                     4 => Entry::Delete { group },
                     5 => Entry::Return { group },
+                    6 => Entry::Doom {
+                        group,
+                        consumer: name.into(),
+                    },
+                    7 => Entry::Bury { group, upto: seen },
                     _ => Entry::CreateTemplate(Box::new(TemplateOf {
                         account: "A".into(),
                         template,

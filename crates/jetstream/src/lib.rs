@@ -32,7 +32,8 @@ pub use command::Command;
 pub use effect::{Delivery, Effects, Handed, Silent, Stored};
 pub use environment::Environment;
 pub use group::{
-    Admitted, Form, Outcome, Proposal, SeenConsumer, StreamGroup, Ticket, check_form, pack_messages,
+    Admitted, Form, GroupAct, GroupEvent, GroupKey, GroupServers, Grouped, Outcome, Proposal, SeenConsumer,
+    StreamGroup, Ticket, check_form, pack_messages,
 };
 pub use stream::{Incoming, Stream, Verdict, has_api_level};
 

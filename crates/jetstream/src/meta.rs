@@ -4,6 +4,7 @@ pub mod placement;
 mod registry;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use natterjack_jsapi::request::Template;
@@ -256,6 +257,11 @@ impl Meta {
     /// Replicas on this server: cluster group and local id.
     pub fn replicas(&self) -> impl Iterator<Item = (u64, GroupId)> {
         self.replicas.iter().map(|(group, local)| (*group, *local))
+    }
+
+    /// Cluster groups among `groups` with a replica on this server.
+    pub fn replicas_in(&self, groups: RangeInclusive<u64>) -> impl Iterator<Item = u64> {
+        self.replicas.range(groups).map(|(group, _)| *group)
     }
 
     /// Local id of the replica of a cluster group.

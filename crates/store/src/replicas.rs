@@ -131,6 +131,22 @@ impl Store {
         Ok(self.new_member(id, checkpoint, self.find_member(id, false)))
     }
 
+    /// Removes a replicated group without messages, after the checkpoints that are being written.
+    pub fn remove_group(&self, id: GroupId) {
+        let (context, dir) = (Arc::clone(self.context()), self.group_dir(id));
+        self.recovered.lock().remove(&id);
+        let _outcome = self.context().worker.submit(move || {
+            context.journal.release(id, None);
+            if let Err(error) = context.disk.remove_dir_all(&dir)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                context
+                    .damage
+                    .trouble(format!("group {id}: removing its folder failed: {error}"));
+            }
+        });
+    }
+
     fn new_member(&self, id: GroupId, checkpoint: Option<(LogIndex, Bytes)>, found: Found) -> MemberLog {
         let saved = checkpoint.as_ref().map_or(LogIndex(0), |(applied, _)| *applied);
         let is_new = found.head.is_none();

@@ -1,6 +1,8 @@
 //! Consumers as committed entries leave them, so that all replicas of a stream agree. The leader's live consumers run
 //! ahead of these.
 
+mod groups;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_jsapi::GoTime;
@@ -9,7 +11,7 @@ use natterjack_jsapi::consumer::ConsumerConfig;
 use super::admin::{fit_replicas, set_pause};
 use super::checkpoint::{Kept, decode_list, decode_tail, put, take, take_created};
 use super::start::LastList;
-use super::{Created, Lead, State, delta};
+use super::{Created, GroupChange, Lead, State, delta};
 use crate::command::Command;
 
 /// One consumer.
@@ -46,6 +48,7 @@ pub(crate) struct Applied {
     named: BTreeSet<u32>,
     /// Number of consumers that the API does not list.
     hidden: usize,
+    pub(crate) groups: groups::Groups,
 }
 
 impl Applied {
@@ -101,8 +104,11 @@ impl Applied {
             }
             Command::ConsumerDelete { id } => {
                 let gone = self.consumers.remove(id);
+                // The leader may have founded a group for it that is not committed.
+                self.groups.has_news |= gone.as_ref().is_some_and(|gone| gone.config.num_replicas > 1);
                 self.hidden -= usize::from(gone.is_some_and(|gone| gone.config.direct));
                 self.named.remove(id);
+                self.end_group(*id);
             }
             Command::ConsumerPause { id, until } => {
                 if let Some(consumer) = self.consumers.get_mut(id) {
@@ -145,6 +151,9 @@ impl Applied {
 
     /// Applies changes to a consumer. Returns whether another server serves it from now on.
     fn change(&mut self, id: u32, changes: &[u8]) -> bool {
+        if let Some(change) = GroupChange::decode(changes) {
+            return self.change_group(id, change);
+        }
         let Some(consumer) = self.consumers.get_mut(&id) else {
             return false;
         };
@@ -157,6 +166,8 @@ impl Applied {
         if lead.epoch == before {
             return false;
         }
+        // Only a leader of an earlier version hands over a consumer that has a group.
+        self.groups.has_news |= self.groups.by_consumer.remove(&id).is_some();
         if lead.server == 0 {
             self.named.remove(&id);
         } else {

@@ -7,14 +7,14 @@ use natterjack_store::MsgStore;
 
 use super::checkpoint::{put, take};
 use super::delta::{self, Change};
-use super::{Consumers, Created};
+use super::{Consumers, Created, OWN_GROUP, State};
 use crate::clock::Now;
 use crate::effect::{Effects, Silent};
 
 /// The server that serves a consumer, as the log has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Lead {
-    /// Server number; 0 stands for the stream's leader.
+    /// Server number; 0 stands for the stream's leader, and [`OWN_GROUP`] for that of the consumer's group.
     pub(crate) server: u64,
     /// Number of hand-overs so far.
     pub(crate) epoch: u64,
@@ -77,7 +77,7 @@ impl Consumers {
         self.me = me;
     }
 
-    /// The other server that serves a consumer, if this one does not.
+    /// The other server that serves a consumer, if this one does not; `u64::MAX` for the leader of its own group.
     #[must_use]
     pub fn served_by(&self, id: u32) -> Option<u64> {
         let consumer = self.get(id).filter(|c| c.away)?;
@@ -93,12 +93,15 @@ impl Consumers {
     /// Consumers served elsewhere, each with its server; 0 is for one that this server is about to serve.
     pub fn away(&self) -> impl Iterator<Item = (u32, u64)> {
         let away = self.slots.iter().flatten().filter(|c| c.away);
-        away.map(|c| (c.id, c.state.lead.server))
+        let away = away.map(|c| (c.id, c.state.lead.server));
+        away.filter(|(_, server)| *server != OWN_GROUP)
     }
 
     /// Hands a consumer to `server`, 0 for the stream's leader, once that is committed. Nobody delivers until then.
     pub(crate) fn hand_over(&mut self, id: u32, server: u64, now: Now, fx: &mut dyn Effects) {
-        let Some(consumer) = self.get_mut(id) else { return };
+        let Some(consumer) = self.get_mut(id).filter(|c| c.state.lead.server != OWN_GROUP) else {
+            return;
+        };
         consumer.end_all("409 Leadership Change", true, fx);
         let epoch = consumer.state.lead.epoch + 1;
         consumer.change(Change::Lead { server, epoch });
@@ -166,8 +169,40 @@ impl Consumers {
         self.apply_create(created, store, now);
         // Nothing is announced: the consumer itself did not change.
         self.changed.truncate(known);
+        if let Some(consumer) = self.get_mut(created.id) {
+            consumer.away = false;
+        }
         self.restore(created.id, store, now);
         self.moved.push(created.id);
+    }
+
+    /// Notes that a consumer's changes go to its own group from now on, so that reports of followers are void.
+    pub(crate) fn give_to_group(&mut self, id: u32) {
+        if let Some(consumer) = self.get_mut(id) {
+            consumer.state.lead = consumer.state.lead.passed_to(OWN_GROUP);
+        }
+    }
+
+    /// Stops serving a consumer, and keeps it as one that its group serves.
+    pub(crate) fn leave_to_group(&mut self, id: u32, line: &str, fx: &mut dyn Effects) {
+        if let Some(consumer) = self.get_mut(id) {
+            consumer.end_all(line, true, fx);
+            consumer.away = true;
+            if let Some(deadline) = consumer.registered.take() {
+                self.deadlines.remove(&(deadline, id));
+            }
+            self.moved.push(id);
+        }
+    }
+
+    /// Takes the `state` of a summary for a consumer that its group serves elsewhere.
+    pub(crate) fn follow_group(&mut self, id: u32, state: &State) {
+        if let Some(consumer) = self.get_mut(id).filter(|c| c.away) {
+            consumer.state = State {
+                lead: consumer.state.lead,
+                ..state.clone()
+            };
+        }
     }
 
     /// Stops serving a consumer.

@@ -11,6 +11,15 @@ use crate::effect::Effects;
 /// Messages a consumer delivers before the next has its turn.
 const TURN_MESSAGES: usize = 64;
 
+/// Changes of one consumer on their way to a log.
+#[derive(Debug)]
+pub(crate) struct TakenChanges {
+    pub(crate) id: u32,
+    pub(crate) changes: Vec<u8>,
+    /// Whether something waits until they are committed.
+    pub(crate) is_urgent: bool,
+}
+
 impl Consumers {
     /// Updates the lists of runnable, changed and timed consumers for one consumer.
     pub(super) fn touch(&mut self, id: u32, now: Now) {
@@ -131,19 +140,30 @@ impl Consumers {
 
     /// Takes the changes, by consumer.
     pub fn take_changes(&mut self) -> Vec<(u32, Vec<u8>)> {
-        let dirty = std::mem::take(&mut self.dirty);
+        let taken = self.take_changes_of(|_| true).into_iter();
         self.changed_bytes = 0;
-        dirty
-            .into_iter()
-            .filter_map(|id| {
-                let consumer = self.get_mut(id)?;
-                consumer.urgent = false;
-                consumer.listed = false;
-                consumer.counted_bytes = 0;
-                Some((id, std::mem::take(&mut consumer.deltas)))
-            })
-            .filter(|(_, changes)| !changes.is_empty())
+        taken.map(|taken| (taken.id, taken.changes)).collect()
+    }
+
+    /// Takes the changes of the consumers that `is_wanted` picks.
+    pub(crate) fn take_changes_of(&mut self, is_wanted: impl Fn(u32) -> bool) -> Vec<TakenChanges> {
+        let ids: Vec<u32> = self.dirty.extract_if(.., |id| is_wanted(*id)).collect();
+        ids.into_iter()
+            .filter_map(|id| self.take_changes_at(id))
             .collect()
+    }
+
+    fn take_changes_at(&mut self, id: u32) -> Option<TakenChanges> {
+        let consumer = self.slots.get_mut(id as usize)?.as_deref_mut()?;
+        let counted = std::mem::take(&mut consumer.counted_bytes);
+        self.changed_bytes = self.changed_bytes.saturating_sub(counted);
+        consumer.listed = false;
+        let taken = TakenChanges {
+            id,
+            changes: std::mem::take(&mut consumer.deltas),
+            is_urgent: std::mem::take(&mut consumer.urgent),
+        };
+        Some(taken).filter(|taken| !taken.changes.is_empty())
     }
 
     /// Applies changes read back from the log.

@@ -52,6 +52,7 @@ impl StreamGroup {
             fx.send(reply, None, &[], &[]);
         }
         match &mut self.replica {
+            Some(replica) if replica.groups.serves(id) => replica.groups.acked(id, reply),
             Some(replica) if !replica.leads => replica.served.acked(id, reply),
             _ => self.answers.extend(reply.map(<[u8]>::to_vec)),
         }
@@ -121,7 +122,8 @@ impl StreamGroup {
             return false;
         }
         // Each delivery adds a change. The commit that frees the way for these changes leads to another run.
-        if self.consumers.changed_bytes() > UNLOGGED_BYTES_MAX {
+        let of_groups = self.replica.as_ref().map_or(0, |r| r.groups.unlogged().0);
+        if self.consumers.changed_bytes() + of_groups > UNLOGGED_BYTES_MAX {
             return false;
         }
         let mut let_go = Vec::new();

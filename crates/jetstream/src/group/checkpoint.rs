@@ -40,6 +40,7 @@ impl StreamGroup {
         group.replica = Some(Box::default());
         let mut group = group.begun_from(checkpoint, now);
         group.stream.dedup.set_apart();
+        group.settle_groups(&mut crate::effect::Silent);
         group
     }
 
@@ -88,7 +89,10 @@ impl StreamGroup {
         }
         // Checkpoints of earlier versions end here.
         self.stream.starts_at_one |= take(bytes).is_some_and(|n| n != 0);
-        Some(())
+        match &mut self.replica {
+            Some(replica) => replica.consumers.decode_groups(bytes),
+            None => Some(()),
+        }
     }
 
     /// Encodes the state for a checkpoint. Unless this is a replica, nothing may be in flight.
@@ -128,6 +132,9 @@ impl StreamGroup {
             put(&mut out, at_ns.cast_unsigned());
         }
         put(&mut out, u64::from(self.stream.starts_at_one));
+        if let Some(replica) = &self.replica {
+            replica.consumers.encode_groups(&mut out);
+        }
         out
     }
 }

@@ -23,7 +23,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 512;
 const ANSWER_BYTES: usize = 256;
 
 /// Consumer and sequence of a reset.
-fn started_over(command: &Command) -> Option<(u32, u64)> {
+pub(super) fn started_over(command: &Command) -> Option<(u32, u64)> {
     let Command::Consumers { changes, .. } = command else {
         return None;
     };
@@ -60,7 +60,8 @@ impl StreamGroup {
     #[must_use]
     pub fn unlogged_bytes(&self) -> usize {
         let served = self.replica.as_ref().map_or(0, |r| r.served.unconfirmed());
-        self.consumers.changed_bytes() + (self.answers.len() + served) * ANSWER_BYTES
+        let (changes, answers) = self.replica.as_ref().map_or((0, 0), |r| r.groups.unlogged());
+        self.consumers.changed_bytes() + changes + (self.answers.len() + served + answers) * ANSWER_BYTES
     }
 
     /// The next proposal to the log, if there is any.
@@ -125,7 +126,9 @@ impl StreamGroup {
             return None;
         }
         self.take_again(now);
-        let is_awaited = !self.answers.is_empty() || !self.held.is_empty();
+        self.divert_changes();
+        let has_records = self.replica.as_ref().is_some_and(|r| r.groups.has_records());
+        let is_awaited = !self.answers.is_empty() || !self.held.is_empty() || has_records;
         let urgent = is_awaited || self.consumers.has_urgent_changes() || !self.remove.is_empty();
         if !urgent {
             let is_again = self.replica.as_ref().is_some_and(|r| !r.changes_again.is_empty());
@@ -147,9 +150,9 @@ impl StreamGroup {
         }
         self.changes_due = None;
         let mut changes = self.consumers.take_changes();
-        if let Some(replica) = self.replica.as_mut().filter(|r| !r.changes_again.is_empty()) {
+        if let Some(replica) = &mut self.replica {
             let again = std::mem::take(&mut replica.changes_again);
-            changes.splice(0..0, again);
+            changes.splice(0..0, again.into_iter().chain(replica.groups.take_records()));
         }
         let mut remove = std::mem::take(&mut self.remove);
         remove.append(&mut self.remove_again);

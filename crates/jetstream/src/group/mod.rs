@@ -12,6 +12,7 @@ mod backup;
 mod calls;
 mod checkpoint;
 mod fast;
+mod groups;
 mod log;
 mod publish;
 mod refusal;
@@ -22,6 +23,7 @@ mod upstream;
 
 pub use admit::{Admitted, Form, check_form};
 pub use backup::pack_messages;
+pub use groups::{GroupAct, GroupEvent, GroupKey, GroupServers, Grouped};
 pub use seen::SeenConsumer;
 
 use std::collections::VecDeque;

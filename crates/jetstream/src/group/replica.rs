@@ -7,11 +7,12 @@
 
 use natterjack_store::{EntryBody, LogIndex, seeded};
 
+use super::groups::Groups;
 use super::served::{self, Served};
 use super::{Outcome, StreamGroup, Ticket, Waits};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::{Applied, Consumers};
+use crate::consumer::{Applied, Consumers, own_replicas};
 use crate::effect::Effects;
 
 /// State that only a replica has.
@@ -24,6 +25,8 @@ pub(super) struct Replica {
     pub(super) changes_again: Vec<(u32, Vec<u8>)>,
     /// Consumers that it serves while another replica leads.
     pub(super) served: Served,
+    /// Its part in the raft groups that consumers have of their own.
+    pub(super) groups: Groups,
     /// Last of the entries without a body that the log begins with.
     empty_until: LogIndex,
 }
@@ -59,6 +62,7 @@ impl StreamGroup {
         self.stream.dedup.set_apart();
         self.limit();
         self.stream.rewind();
+        self.settle_groups(&mut crate::effect::Silent);
         is_whole
     }
 
@@ -81,8 +85,10 @@ impl StreamGroup {
 
     /// Makes this replica the leader. All committed entries must have been applied.
     pub fn lead(&mut self, now: Now) {
+        self.pause_groups(&mut crate::effect::Silent);
         let Some(replica) = &mut self.replica else { return };
         replica.leads = true;
+        replica.consumers.groups.may_lack = !replica.consumers.is_empty();
         replica.served.clear();
         let mut bytes = Vec::new();
         replica.consumers.encode(&mut bytes);
@@ -115,10 +121,12 @@ impl StreamGroup {
     /// Makes this replica a follower. Ends pull requests, and returns the requests that fail with the leadership.
     /// Publishers get no answer: entries in flight may still be committed, and then come by [`Self::replay`].
     pub fn step_down(&mut self, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {
+        self.pause_groups(fx);
         let Some(replica) = &mut self.replica else {
             return Vec::new();
         };
         replica.leads = false;
+        replica.groups.drop_plans();
         replica.changes_again.clear();
         self.consumers.end_requests("409 Leadership Change", fx);
         self.consumers = served::none(self.names.clone(), replica.served.me);
@@ -175,6 +183,12 @@ impl StreamGroup {
             return true;
         }
         let moved = replica.consumers.apply(command);
+        replica.consumers.groups.may_lack |= match command {
+            Command::Config(_) => !replica.consumers.is_empty(),
+            Command::ConsumerCreate(created) => own_replicas(&created.config, self.stream.config()).is_some(),
+            Command::ConsumerUpdate { config, .. } => own_replicas(config, self.stream.config()).is_some(),
+            _ => false,
+        };
         let leads = replica.leads;
         let is_consumers = matches!(
             command,
@@ -183,8 +197,13 @@ impl StreamGroup {
                 | Command::ConsumerDelete { .. }
                 | Command::ConsumerPause { .. }
         );
+        let has_ended = self.settle_groups(fx);
         if leads {
             self.follow_leads(moved, now);
+            if has_ended {
+                // The stream's retention may have changed while only the group heard of acks.
+                self.release_all();
+            }
             return true;
         }
         match command {

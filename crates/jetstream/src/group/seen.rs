@@ -33,7 +33,8 @@ impl StreamGroup {
         let Some(replica) = &self.replica else {
             return info.map(|info| SeenConsumer { info, server: None });
         };
-        let server = replica.consumers.lead(id).map(|lead| lead.server);
+        let of_group = self.consumer_group(id).map(|group| group.leader);
+        let server = of_group.or_else(|| replica.consumers.lead(id).map(|lead| lead.server));
         let info = info.or_else(|| {
             let created = replica.consumers.created(id)?;
             let mut alone = served::none(self.names.clone(), replica.served.me);

@@ -148,6 +148,7 @@ impl StreamGroup {
 
     /// Ends pull requests at consumers this follower serves. It serves them again when its next report is logged.
     pub fn forsake(&mut self, fx: &mut dyn Effects) {
+        self.pause_groups(fx);
         let Some(replica) = self.replica.as_mut().filter(|r| !r.leads) else {
             return;
         };
@@ -175,6 +176,7 @@ impl StreamGroup {
 
     /// The next report for the stream's leader.
     pub fn take_report(&mut self, now: Now, fx: &mut dyn Effects) -> Option<Vec<u8>> {
+        self.divert_changes();
         let replica = self.replica.as_mut().filter(|r| !r.leads)?;
         let served = &mut replica.served;
         if let Some(sent) = &mut served.sent {
@@ -272,8 +274,9 @@ impl StreamGroup {
         if self.consumers.is_empty() {
             return;
         }
-        let abandoned = self.consumers.on_tick(now, fx);
+        let mut abandoned = self.consumers.on_tick(now, fx);
         if let Some(replica) = &mut self.replica {
+            abandoned.retain(|id| !replica.groups.abandon(*id));
             replica.served.touched.extend(abandoned.iter().copied());
             replica.served.abandoned.extend(abandoned);
         }
@@ -338,7 +341,11 @@ impl StreamGroup {
             }
             _ => return,
         };
-        if !self.replica.as_ref().is_some_and(|r| r.served.has(id)) {
+        if !self
+            .replica
+            .as_ref()
+            .is_some_and(|r| r.served.has(id) || r.groups.serves(id))
+        {
             return;
         }
         // The stream's leader publishes the advisory.

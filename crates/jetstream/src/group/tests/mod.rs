@@ -4,6 +4,7 @@ mod backlog;
 mod consume;
 mod explain;
 mod finished;
+mod groups;
 mod lifetimes;
 mod model;
 mod moved;

@@ -77,9 +77,14 @@ pub(super) struct Pair {
 
 impl Pair {
     pub(super) fn new(change: impl FnOnce(&mut StreamConfig)) -> Self {
-        let (config, now) = (stream(change), Now::at(1_000 * SECOND));
+        Self::of(&stream(change))
+    }
+
+    /// The same for a configuration that a single server would refuse.
+    pub(super) fn of(config: &StreamConfig) -> Self {
+        let now = Now::at(1_000 * SECOND);
         let mut pair = Self {
-            replicas: [Replica::new(&config, 1, now), Replica::new(&config, 2, now)],
+            replicas: [Replica::new(config, 1, now), Replica::new(config, 2, now)],
             leader: 0,
             now,
             flights: 0,
@@ -173,7 +178,13 @@ impl Pair {
 
     /// Takes in the answers to publishers: their reply subject is their payload.
     fn hear(&mut self) {
-        for (to, text) in std::mem::take(&mut self.leader().fx.sent) {
+        // Confirmations of acks stay for the test that waits for them.
+        let sent = self
+            .leader()
+            .fx
+            .sent
+            .extract_if(.., |(to, _)| !to.starts_with("told."));
+        for (to, text) in sent.collect::<Vec<_>>() {
             let seq = text.strip_prefix(r#"{"stream":"S","seq":"#);
             let Some((payload, seq)) = to.strip_prefix("pub.").zip(seq) else {
                 continue;

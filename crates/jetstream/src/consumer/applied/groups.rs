@@ -1,0 +1,150 @@
+//! Applies the records of a stream's log that concern consumers' own raft groups.
+
+use std::collections::BTreeMap;
+
+use natterjack_jsapi::consumer::ConsumerConfig;
+
+use super::super::checkpoint::{Kept, put, take, take_created};
+use super::super::grouped::{ConsumerGroup, GroupChange, OWN_GROUP, Progress, Step, Summary};
+use super::super::{Created, Lead, State};
+use super::Applied;
+
+/// Groups of a stream's consumers.
+#[derive(Debug, Default)]
+pub(crate) struct Groups {
+    pub(crate) by_consumer: BTreeMap<u32, ConsumerGroup>,
+    /// Whether a group began, ended, is to end or has another leader since the flag was cleared.
+    pub(crate) has_news: bool,
+    /// Whether a consumer may need a group that it does not have.
+    pub(crate) may_lack: bool,
+    /// Consumers with a new summary since the list was cleared.
+    pub(crate) summed: Vec<u32>,
+    /// Consumers whose groups ended since the list was cleared, each with a server that its next group must not have.
+    pub(crate) ended: Vec<(u32, u64)>,
+}
+
+impl Applied {
+    /// Name and configuration of a consumer.
+    pub(crate) fn described(&self, id: u32) -> Option<(&str, &ConsumerConfig)> {
+        let consumer = self.consumers.get(&id)?;
+        Some((&consumer.name, &consumer.config))
+    }
+
+    /// State of a consumer; of one with a group, as of its last summary.
+    pub(crate) fn state(&self, id: u32) -> Option<&State> {
+        self.consumers.get(&id).map(|consumer| &consumer.state)
+    }
+
+    /// Everything a server needs to begin to serve a consumer from the `progress` of its group.
+    pub(crate) fn created_at(&self, id: u32, progress: &Progress) -> Option<Created> {
+        let consumer = self.consumers.get(&id)?;
+        let state = State {
+            lead: consumer.state.lead,
+            ..progress.state.clone()
+        };
+        let mut last_list = consumer.last_list.clone();
+        progress.shorten(&mut last_list);
+        let kept = Kept {
+            state: &state,
+            last_list: &last_list,
+            ..consumer.kept(id)
+        };
+        let mut bytes = Vec::new();
+        kept.encode(&mut bytes);
+        take_created(&mut bytes.as_slice())
+    }
+
+    /// Applies a record. Returns whether the consumer went to its group or came back.
+    pub(super) fn change_group(&mut self, id: u32, GroupChange { token, step }: GroupChange) -> bool {
+        let group = self.groups.by_consumer.get_mut(&id);
+        match (step, group) {
+            (Step::Found(servers), None) if self.consumers.contains_key(&id) => {
+                let group = ConsumerGroup::new(token, servers);
+                self.groups.by_consumer.insert(id, group);
+                self.pass_to(id, OWN_GROUP);
+                true
+            }
+            (Step::Sum(summary), Some(group))
+                if group.token == token && group.at.index <= summary.at.index =>
+            {
+                self.sum(id, &summary) && self.end_group(id)
+            }
+            (Step::Close { without }, Some(group)) if group.token == token => {
+                group.closing = Some(without.max(group.closing.unwrap_or(0)));
+                self.groups.has_news = true;
+                false
+            }
+            (Step::End, Some(group)) if group.token == token => self.end_group(id),
+            _ => false,
+        }
+    }
+
+    /// Takes the state of a summary. Returns whether it is the group's last.
+    fn sum(&mut self, id: u32, summary: &Summary) -> bool {
+        let known = (self.consumers.get_mut(&id), self.groups.by_consumer.get_mut(&id));
+        let ((Some(consumer), Some(group)), Some(progress)) = (known, Progress::decode(&summary.progress))
+        else {
+            return false;
+        };
+        progress.shorten(&mut consumer.last_list);
+        consumer.state = State {
+            lead: consumer.state.lead,
+            ..progress.state
+        };
+        group.at = summary.at;
+        if summary.leader != 0 && summary.leader != group.leader {
+            group.leader = summary.leader;
+            self.groups.has_news = true;
+        }
+        self.groups.summed.push(id);
+        progress.is_sealed
+    }
+
+    /// Returns a consumer to its stream's leader, if it has a group.
+    pub(super) fn end_group(&mut self, id: u32) -> bool {
+        let Some(group) = self.groups.by_consumer.remove(&id) else {
+            return false;
+        };
+        self.groups.ended.push((id, group.closing.unwrap_or(0)));
+        self.groups.may_lack = true;
+        self.pass_to(id, 0);
+        true
+    }
+
+    fn pass_to(&mut self, id: u32, server: u64) {
+        if let Some(consumer) = self.consumers.get_mut(&id) {
+            consumer.state.lead = consumer.state.lead.passed_to(server);
+        }
+        self.named.remove(&id);
+        self.groups.has_news = true;
+    }
+
+    /// Appends the groups. Without any it appends nothing, so that checkpoints stay as released versions wrote them.
+    pub(crate) fn encode_groups(&self, out: &mut Vec<u8>) {
+        for (id, group) in &self.groups.by_consumer {
+            put(out, u64::from(*id));
+            group.encode(out);
+        }
+    }
+
+    /// Reads what [`Self::encode_groups`] wrote.
+    pub(crate) fn decode_groups(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        self.groups.has_news = true;
+        while !bytes.is_empty() {
+            let id = u32::try_from(take(bytes)?).ok()?;
+            self.groups.by_consumer.insert(id, ConsumerGroup::decode(bytes)?);
+        }
+        Some(())
+    }
+}
+
+impl Lead {
+    /// The next epoch, in which `server` serves.
+    pub(crate) const fn passed_to(self, server: u64) -> Self {
+        Self {
+            server,
+            epoch: self.epoch + 1,
+            told: 0,
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Decisions of a stream's leader about its consumers' own groups: founds them, logs their summaries, and ends them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::StreamGroup;
+use super::super::log::started_over;
+use super::MOVED;
+use super::seat::{FOUNDER_NS, Role, Seat};
+use crate::clock::Now;
+use crate::command::Command;
+use crate::consumer::{Applied, ConsumerGroup, GroupChange, Step, own_replicas, take};
+use crate::effect::Effects;
+
+/// Most groups of one stream. Further consumers stay in the stream's group, since each member costs memory.
+const GROUPS_MAX: usize = 256;
+/// Time for a group to seal its log while one of its servers leaves, nanoseconds.
+const SEAL_NS: u64 = 5_000_000_000;
+
+/// The servers of a stream, as its leader sees them.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupServers<'a> {
+    /// Servers that are to keep their replicas.
+    pub staying: &'a BTreeSet<u64>,
+    /// Servers that can join a new group at once.
+    pub ready: &'a BTreeSet<u64>,
+}
+
+/// Decisions that are not committed yet, or that only this leader knows.
+#[derive(Debug, Default)]
+pub(super) struct Plans {
+    /// Records for the next entry, by consumer.
+    records: Vec<(u32, Vec<u8>)>,
+    /// The newest summary of each consumer, for the same entry.
+    summaries: BTreeMap<u32, Vec<u8>>,
+    /// Groups whose founding is not committed, by consumer.
+    pub(super) founded: BTreeMap<u32, ConsumerGroup>,
+    /// Since when groups are closing, by token; `None` once their end is proposed.
+    closing: BTreeMap<u32, Option<u64>>,
+    /// A server that the next group of a consumer must not have.
+    avoided: BTreeMap<u32, u64>,
+}
+
+impl Plans {
+    /// Drops the decisions that `applied` has.
+    pub(super) fn settle(&mut self, applied: &mut Applied, leads: bool) {
+        let ended = std::mem::take(&mut applied.groups.ended);
+        if !leads {
+            return;
+        }
+        let groups = &applied.groups.by_consumer;
+        self.founded
+            .retain(|id, _| applied.state(*id).is_some() && !groups.contains_key(id));
+        self.avoided
+            .extend(ended.into_iter().filter(|(_, without)| *without != 0));
+        self.avoided.retain(|id, _| applied.state(*id).is_some());
+        let tokens: BTreeSet<u32> = groups
+            .values()
+            .chain(self.founded.values())
+            .map(|g| g.token)
+            .collect();
+        self.closing.retain(|token, _| tokens.contains(token));
+    }
+
+    fn propose(&mut self, id: u32, token: u32, step: Step) {
+        self.records.push((id, GroupChange { token, step }.encode()));
+    }
+}
+
+impl super::Groups {
+    /// Whether records wait for the stream's log.
+    pub(in crate::group) fn has_records(&self) -> bool {
+        !self.plans.records.is_empty() || !self.plans.summaries.is_empty()
+    }
+
+    /// Takes them.
+    pub(in crate::group) fn take_records(&mut self) -> Vec<(u32, Vec<u8>)> {
+        let summaries = std::mem::take(&mut self.plans.summaries);
+        summaries
+            .into_iter()
+            .chain(self.plans.records.drain(..))
+            .collect()
+    }
+
+    /// Forgets the decisions of a leadership that has ended.
+    pub(in crate::group) fn drop_plans(&mut self) {
+        let plans = std::mem::take(&mut self.plans);
+        self.seats.retain(|id, _| !plans.founded.contains_key(id));
+        self.has_news |= !plans.founded.is_empty();
+    }
+}
+
+impl StreamGroup {
+    /// Whether this replica leads, and a consumer may need a group that it does not have.
+    #[must_use]
+    pub fn may_lack_groups(&self) -> bool {
+        let replica = self.replica.as_ref();
+        replica.is_some_and(|replica| replica.leads && replica.consumers.groups.may_lack)
+    }
+
+    /// Founds and ends groups so that they fit their consumers and `servers`. Does nothing on a follower.
+    pub fn plan_groups(&mut self, servers: GroupServers<'_>, now: Now, fx: &mut dyn Effects) {
+        let Some(replica) = self.replica.as_mut().filter(|replica| replica.leads) else {
+            return;
+        };
+        let (applied, plans) = (&replica.consumers, &mut replica.groups.plans);
+        for (id, group) in &applied.groups.by_consumer {
+            let size = applied
+                .described(*id)
+                .and_then(|(_, config)| own_replicas(config, self.stream.config()));
+            let is_left = group
+                .servers
+                .iter()
+                .any(|server| !servers.staying.contains(server));
+            if !is_left && size == Some(group.servers.len()) && group.closing.is_none() {
+                continue;
+            }
+            if !plans.closing.contains_key(&group.token) && group.closing.is_none() {
+                plans.propose(*id, group.token, Step::Close { without: 0 });
+            }
+            let since = plans.closing.entry(group.token).or_insert(Some(now.mono_ns));
+            // Other groups wait for their quorum, and lose nothing.
+            let loses_server = is_left || group.closing.is_some_and(|without| without != 0);
+            let is_over = |since: &mut u64| loses_server && now.mono_ns.saturating_sub(*since) >= SEAL_NS;
+            if since.take_if(is_over).is_some() {
+                plans.propose(*id, group.token, Step::End);
+            }
+        }
+        // A reset on its way would not reach the new group.
+        let resets = self
+            .in_flight
+            .iter()
+            .any(|(.., waits)| waits.starts_over.is_some())
+            || self
+                .commands
+                .iter()
+                .any(|(command, _)| started_over(command).is_some());
+        if self.may_lack_groups() && !resets {
+            self.found_groups(servers.ready, now, fx);
+        }
+    }
+
+    fn found_groups(&mut self, ready: &BTreeSet<u64>, now: Now, fx: &mut dyn Effects) {
+        let size = |id| own_replicas(self.consumers.config(id)?, self.stream.config());
+        let lacking = self
+            .consumers
+            .ids()
+            .filter(|id| self.consumer_group(*id).is_none());
+        let lacking: Vec<(u32, usize)> = lacking.filter_map(|id| Some((id, size(id)?))).collect();
+        let mut may_lack = false;
+        for (id, size) in lacking {
+            let Some(replica) = &self.replica else { return };
+            let plans = &replica.groups.plans;
+            // The end of a group makes room, and asks for another look.
+            if replica.consumers.groups.by_consumer.len() + plans.founded.len() >= GROUPS_MAX {
+                break;
+            }
+            let first = self.consumers.served_by(id).unwrap_or(replica.served.me);
+            let ring = ready.range(first..).chain(ready.range(..first)).copied();
+            let servers: Vec<u64> = ring
+                .filter(|s| plans.avoided.get(&id) != Some(s))
+                .take(size)
+                .collect();
+            if first == 0 || servers.len() < size {
+                may_lack = true;
+            } else {
+                self.found(id, servers, now, fx);
+            }
+        }
+        if let Some(replica) = &mut self.replica {
+            replica.consumers.groups.may_lack = may_lack;
+        }
+    }
+
+    fn found(&mut self, id: u32, servers: Vec<u64>, now: Now, fx: &mut dyn Effects) {
+        let Some(replica) = &mut self.replica else { return };
+        let groups = &mut replica.groups;
+        let known = replica
+            .consumers
+            .groups
+            .by_consumer
+            .values()
+            .chain(groups.plans.founded.values());
+        let known: BTreeSet<u32> = known.map(|group| group.token).collect();
+        let mut token = u32::try_from(fx.random() >> 32).unwrap_or(0);
+        while known.contains(&token) {
+            token = token.wrapping_add(1);
+        }
+        // The group begins with the state after these changes.
+        let before = self.consumers.take_changes_of(|other| other == id).into_iter();
+        groups
+            .plans
+            .records
+            .extend(before.map(|taken| (id, taken.changes)));
+        groups.plans.propose(id, token, Step::Found(servers.clone()));
+        groups.plans.avoided.remove(&id);
+        groups.has_news = true;
+        let goes_on = self.consumers.served_by(id).is_none() && servers.first() == Some(&replica.served.me);
+        groups
+            .plans
+            .founded
+            .insert(id, ConsumerGroup::new(token, servers));
+        self.consumers.give_to_group(id);
+        if goes_on {
+            let mut seat = Seat::new(token);
+            seat.role = Role::Founder {
+                until: now.mono_ns.saturating_add(FOUNDER_NS),
+            };
+            seat.serves = true;
+            groups.seats.insert(id, seat);
+        } else {
+            self.consumers.leave_to_group(id, MOVED, fx);
+        }
+    }
+
+    /// Has the group of a consumer end, so that the stream has its exact state. Its next group avoids server `without`,
+    /// unless that is 0. Called at the stream's leader.
+    pub fn close_group(&mut self, id: u32, without: u64) {
+        let token = self.consumer_group(id).map(|group| group.token);
+        if let (Some(token), Some(replica)) = (token, self.replica.as_mut().filter(|r| r.leads)) {
+            replica.groups.plans.propose(id, token, Step::Close { without });
+        }
+    }
+
+    /// Takes the content of a [`GroupAct::Report`](super::GroupAct::Report). Called at the stream's leader.
+    pub fn on_summary(&mut self, mut report: &[u8]) {
+        let Some(replica) = self.replica.as_mut().filter(|replica| replica.leads) else {
+            return;
+        };
+        let id = take(&mut report).and_then(|id| u32::try_from(id).ok());
+        let (Some(id), Some(abandoned), Some(change)) = (id, take(&mut report), GroupChange::decode(report))
+        else {
+            return;
+        };
+        let group = replica.consumers.groups.by_consumer.get(&id);
+        let (Some(group), Step::Sum(summary)) = (group, &change.step) else {
+            return;
+        };
+        if group.token != change.token || summary.at.index < group.at.index {
+            return;
+        }
+        replica.groups.plans.summaries.insert(id, report.to_vec());
+        if abandoned != 0 {
+            self.commands.push_back((Command::ConsumerDelete { id }, None));
+        }
+    }
+}

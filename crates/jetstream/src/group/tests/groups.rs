@@ -1,0 +1,426 @@
+//! A consumer with a raft group of its own on two replicas, whose log the test plays. Confirmed acks must hold, and every
+//! message must come, whoever leads the stream and the group.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use natterjack_jsapi::Nanos;
+use natterjack_jsapi::ack::AckSubject;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_store::{LogId, LogIndex};
+
+use super::replicas::{Dice, Pair};
+use super::{SECOND, stream};
+use crate::consumer::FOUNDED;
+use crate::{GroupAct, GroupEvent, GroupKey, GroupServers};
+
+/// Id of the only consumer.
+const ID: u32 = 1;
+
+/// A proposal on its way.
+struct Flying {
+    from: usize,
+    flight: u64,
+    entry: Bytes,
+}
+
+struct World {
+    pair: Pair,
+    /// The group that has members.
+    key: Option<GroupKey>,
+    last: LogId,
+    leader: Option<usize>,
+    flying: VecDeque<Flying>,
+    staying: BTreeSet<u64>,
+    delivered: BTreeSet<u64>,
+    confirmed: BTreeSet<u64>,
+    /// Number of groups so far.
+    groups: usize,
+}
+
+impl World {
+    fn new(change: impl FnOnce(&mut ConsumerConfig)) -> Self {
+        let mut pair = Pair::of(&StreamConfig {
+            num_replicas: 3,
+            ..stream(|_| ())
+        });
+        let mut config = ConsumerConfig {
+            name: "c".into(),
+            durable_name: "c".into(),
+            ack_policy: AckPolicy::Explicit,
+            ack_wait: Nanos(SECOND.cast_signed()),
+            max_deliver: -1,
+            max_ack_pending: 1000,
+            max_waiting: 512,
+            num_replicas: 2,
+            ..ConsumerConfig::default()
+        };
+        change(&mut config);
+        let now = pair.now;
+        let group = &mut pair.leader().group;
+        let command = group.prepare_consumer("c".into(), config, now);
+        group.propose(command, None);
+        pair.settle();
+        Self {
+            pair,
+            key: None,
+            last: FOUNDED,
+            leader: None,
+            flying: VecDeque::new(),
+            staying: [1, 2].into(),
+            delivered: BTreeSet::new(),
+            confirmed: BTreeSet::new(),
+            groups: 0,
+        }
+    }
+
+    fn plan(&mut self) {
+        let (now, staying) = (self.pair.now, &self.staying);
+        let leader = self.pair.leader();
+        let servers = GroupServers {
+            staying,
+            ready: staying,
+        };
+        leader.group.plan_groups(servers, now, &mut leader.fx);
+    }
+
+    /// Commits what the stream has proposed, and starts the members of a new group.
+    fn settle_stream(&mut self) {
+        self.pair.settle();
+        self.hear();
+        let key = self
+            .pair
+            .leader()
+            .group
+            .consumer_groups()
+            .next()
+            .map(|grouped| grouped.key);
+        if std::mem::replace(&mut self.key, key) == key {
+            return;
+        }
+        (self.last, self.leader) = (FOUNDED, None);
+        self.flying.clear();
+        let Some(key) = key else { return };
+        self.groups += 1;
+        for replica in &mut self.pair.replicas {
+            let (at, _) = replica.group.open_group(key, None, &mut replica.fx).unwrap();
+            assert_eq!(at, FOUNDED);
+        }
+    }
+
+    fn tell(&mut self, at: usize, event: GroupEvent<'_>) {
+        let replica = &mut self.pair.replicas[at];
+        if let Some(key) = self.key {
+            replica.group.on_group_event(key, event, &mut replica.fx);
+        }
+    }
+
+    fn next_position(&mut self) -> LogId {
+        self.last.index = self.last.index.next();
+        self.last
+    }
+
+    fn commit(&mut self) {
+        while let Some(Flying { from, flight, entry }) = self.flying.pop_front() {
+            let at = self.next_position();
+            for member in 0..2 {
+                let flight = (member == from).then_some(flight);
+                self.tell(
+                    member,
+                    GroupEvent::Committed {
+                        at,
+                        entry: &entry,
+                        flight,
+                    },
+                );
+            }
+        }
+        self.hear();
+    }
+
+    /// Has member `next` lead. The entry in flight is committed if it `is_kept`.
+    fn elect(&mut self, next: usize, is_kept: bool) {
+        if let Some(old) = self.leader.replace(next) {
+            self.tell(old, GroupEvent::Deposed);
+        }
+        if is_kept {
+            self.commit();
+        }
+        self.flying.clear();
+        self.last.term += 1;
+        let at = self.next_position();
+        for member in 0..2 {
+            let is_mine = member == next;
+            self.tell(member, GroupEvent::Elected { at, is_mine });
+        }
+    }
+
+    /// Lets both replicas do the work of the group.
+    fn run(&mut self) {
+        for from in 0..2 {
+            let (now, replica) = (self.pair.now, &mut self.pair.replicas[from]);
+            replica.group.tick_groups();
+            for act in replica.group.run_groups(true, now, &mut replica.fx) {
+                match act {
+                    GroupAct::Propose { flight, entry, .. } => {
+                        self.flying.push_back(Flying { from, flight, entry })
+                    }
+                    GroupAct::Report(summary) => self.pair.leader().group.on_summary(&summary),
+                    GroupAct::Transfer { key, .. } => {
+                        self.elect(1 - from, true);
+                        self.pair.replicas[from].group.resume_group(key);
+                    }
+                }
+            }
+        }
+    }
+
+    fn pass(&mut self, ns: u64) {
+        self.pair.now = self.pair.now.plus(ns);
+        let now = self.pair.now;
+        for replica in &mut self.pair.replicas {
+            replica.group.on_tick(now, &mut replica.fx);
+        }
+    }
+
+    /// Does everything that is due within a second.
+    fn settle(&mut self) {
+        for _ in 0..4 {
+            self.plan();
+            self.settle_stream();
+            if self.key.is_some() && self.leader.is_none() {
+                self.elect(self.pair.leader, false);
+            }
+            self.run();
+            self.commit();
+            self.pass(SECOND / 4);
+        }
+    }
+
+    /// Takes confirmations in: their reply subject names the message.
+    fn hear(&mut self) {
+        for replica in &mut self.pair.replicas {
+            let confirmations = replica.fx.sent.extract_if(.., |(to, _)| to.starts_with("told."));
+            self.confirmed
+                .extend(confirmations.map(|(to, _)| to[5..].parse::<u64>().unwrap()));
+        }
+    }
+
+    fn serving(&mut self) -> Vec<usize> {
+        let serves = |at: &usize| {
+            let consumers = self.pair.replicas[*at].group.consumers();
+            consumers.get(ID).is_some() && consumers.served_by(ID).is_none()
+        };
+        (0..2).filter(serves).collect()
+    }
+
+    /// Pulls wherever the consumer is served, and acknowledges the messages that `acks` picks. Gives their sequences.
+    fn consume(&mut self, mut acks: impl FnMut(u64) -> bool) -> Vec<u64> {
+        self.hear();
+        let (serving, mut came) = (self.serving(), Vec::new());
+        assert!(serving.len() <= 1, "both replicas serve");
+        for at in serving {
+            let (now, replica) = (self.pair.now, &mut self.pair.replicas[at]);
+            let body = br#"{"batch":5,"no_wait":true}"#;
+            replica.group.on_pull(ID, now, b"in", body, &mut replica.fx);
+            while replica.group.run(now, &mut replica.fx, 1000) {}
+            for (_, _, reply, _) in std::mem::take(&mut replica.fx.deliveries) {
+                let ack = AckSubject::parse(reply.as_bytes()).unwrap();
+                let (seq, told) = (ack.stream_seq, format!("told.{}", ack.stream_seq));
+                assert!(
+                    !self.confirmed.contains(&seq),
+                    "{seq} comes after its confirmed ack"
+                );
+                came.push(seq);
+                if acks(seq) {
+                    let body = (b"+ACK".as_slice(), Some(told.as_bytes()));
+                    replica.group.on_ack(ID, now, &ack, body, &mut replica.fx);
+                }
+            }
+        }
+        self.delivered.extend(&came);
+        came
+    }
+
+    fn publish(&mut self, count: usize) {
+        for _ in 0..count {
+            self.pair.publish("s.a", None);
+        }
+        self.settle_stream();
+    }
+
+    fn floor_in_stream(&mut self) -> u64 {
+        let now = self.pair.now;
+        let other = 1 - self.serving().first().copied().unwrap_or(0);
+        let seen = self.pair.replicas[other].group.seen_consumers(now);
+        seen[0].info.ack_floor.stream_seq
+    }
+}
+
+#[test]
+fn acks_are_confirmed_by_the_group_and_summed_up_for_the_stream() {
+    let mut world = World::new(|_| ());
+    world.publish(5);
+    assert_eq!(world.consume(|seq| seq == 1), [1, 2, 3, 4, 5]);
+    world.settle();
+    let applied = world.pair.leader().group.applied();
+    world.pass(SECOND);
+    assert_eq!(world.consume(|seq| seq < 5), [2, 3, 4, 5]);
+    world.settle_stream();
+    assert_eq!(
+        (world.confirmed.len(), world.pair.leader().group.applied()),
+        (1, applied)
+    );
+    world.run();
+    world.commit();
+    assert_eq!((world.confirmed.len(), world.floor_in_stream()), (4, 1));
+    world.settle();
+    assert_eq!(world.floor_in_stream(), 4);
+    world.pair.agree("after a summary");
+    world.pair.end();
+}
+
+#[test]
+fn a_founder_serves_without_a_break() {
+    let mut world = World::new(|_| ());
+    let (now, leader) = (world.pair.now, world.pair.leader());
+    leader
+        .group
+        .on_pull(ID, now, b"waits", br#"{"batch":1}"#, &mut leader.fx);
+    world.settle();
+    assert_eq!((world.groups, world.serving()), (1, vec![0]));
+    world.publish(1);
+    assert_eq!(world.pair.leader().fx.deliveries.len(), 1);
+    world.pair.end();
+}
+
+#[test]
+fn a_leader_waits_for_the_messages_that_its_group_has_delivered() {
+    let mut world = World::new(|_| ());
+    world.settle();
+    let ahead = world.pair.leader().group.applied().0 + 1;
+    let entry = [[1].as_slice(), &ahead.to_le_bytes()].concat().into();
+    world.flying.push_back(Flying {
+        from: 0,
+        flight: 0,
+        entry,
+    });
+    world.elect(1, true);
+    world.run();
+    assert!(world.serving().is_empty());
+    world.publish(1);
+    world.run();
+    assert_eq!(world.serving(), [1]);
+    world.pair.end();
+}
+
+#[test]
+fn a_group_without_a_leader_ends_with_what_a_member_has() {
+    let mut world = World::new(|_| ());
+    world.settle();
+    world.publish(5);
+    world.consume(|_| true);
+    world.run();
+    world.commit();
+    world.tell(0, GroupEvent::Deposed);
+    world.staying = [1].into();
+    for _ in 0..6 {
+        world.settle();
+    }
+    assert_eq!((world.key, world.serving()), (None, vec![0]));
+    assert_eq!((world.confirmed.len(), world.consume(|_| true)), (5, Vec::new()));
+    world.pair.end();
+}
+
+#[test]
+fn a_member_starts_from_the_later_of_checkpoint_and_summary() {
+    let mut world = World::new(|_| ());
+    world.settle();
+    let key = world.key.unwrap();
+    let old = (world.last, world.pair.replicas[1].group.group_state(key).unwrap());
+    world.publish(5);
+    world.consume(|_| true);
+    world.settle();
+    let (last, replica) = (world.last, &mut world.pair.replicas[1]);
+    let opened = replica
+        .group
+        .open_group(key, Some((old.0, &old.1)), &mut replica.fx);
+    let (at, state) = opened.unwrap();
+    assert_eq!(at, last);
+    let later = LogId {
+        index: LogIndex(99),
+        ..last
+    };
+    let opened = replica
+        .group
+        .open_group(key, Some((later, &state)), &mut replica.fx);
+    assert_eq!(opened.unwrap().0, later);
+    world.elect(1, false);
+    world.run();
+    assert_eq!((world.serving(), world.consume(|_| true)), (vec![1], Vec::new()));
+    world.pair.end();
+}
+
+#[test]
+fn an_inactive_consumer_is_deleted_whoever_serves_it() {
+    for member in 0..2 {
+        let mut world = World::new(|config| config.inactive_threshold = Nanos(3 * SECOND.cast_signed()));
+        world.settle();
+        world.elect(member, false);
+        for _ in 0..6 {
+            world.settle();
+        }
+        assert_eq!(
+            (world.key, world.pair.leader().group.state().consumer_count),
+            (None, 0)
+        );
+        assert!(world.serving().is_empty());
+        world.pair.end();
+    }
+}
+
+#[test]
+fn confirmed_acks_hold_under_random_changes_of_leaders_and_groups() {
+    let mut groups = 0;
+    for seed in 0..40 {
+        let (mut world, mut dice) = (World::new(|_| ()), Dice(seed));
+        for _ in 0..300 {
+            match dice.below(20) {
+                0 | 1 => world.publish(2),
+                2..=5 => drop(world.consume(|_| dice.below(4) > 0)),
+                6..=8 => world.run(),
+                9 | 10 => world.commit(),
+                11 => world.plan(),
+                12 => world.settle_stream(),
+                13 => world.pass(SECOND / 2),
+                14 => world.elect(usize::from(dice.below(2) == 0), dice.below(2) == 0),
+                15 if dice.below(2) == 0 => world.pair.swap(0),
+                16 if dice.below(3) == 0 => world.pair.leader().group.close_group(ID, 0),
+                17 => {
+                    _ = world.pair.replicas[usize::from(dice.below(2) == 0)]
+                        .group
+                        .yield_group(ID, 0)
+                }
+                18 => {
+                    if let Some(refused) = world.flying.pop_back() {
+                        world.tell(refused.from, GroupEvent::Refused(refused.flight));
+                    }
+                }
+                _ => {}
+            }
+        }
+        let last = world.pair.leader().group.state().last_seq;
+        for _ in 0..last {
+            world.settle();
+            world.consume(|_| true);
+        }
+        world.settle();
+        assert_eq!(world.delivered.len() as u64, last, "seed {seed}");
+        assert_eq!(world.floor_in_stream(), last, "seed {seed}");
+        world.pair.agree(&format!("seed {seed}"));
+        groups += world.groups;
+        world.pair.end();
+    }
+    assert!(groups > 80, "only {groups} groups");
+}

@@ -77,6 +77,15 @@ impl Fault {
         })
     }
 
+    /// Waits until the fault is there.
+    pub(crate) async fn confirm(self, cluster: &Cluster, n: usize) -> Outcome {
+        let name = &cluster.nodes[n].name;
+        eventually(&format!("{self:?} of {name} is there"), RESUMES * 2, || async {
+            Ok(self.is_there(cluster, n).await?.then_some(()))
+        })
+        .await
+    }
+
     pub(crate) async fn end(self, cluster: &mut Cluster, n: usize) -> Outcome {
         match self {
             Self::Kill | Self::Stop | Self::Power | Self::Damage(..) => cluster.start(n)?,
@@ -97,11 +106,7 @@ pub(crate) async fn suffer(cluster: &mut Cluster, load: &Load, fault: Fault, n: 
     fault.begin(cluster, n).await?;
     load.goes_on(RESUMES).await?;
     let gap = load.longest_gap(begin);
-    let name = cluster.nodes[n].name.clone();
-    eventually(&format!("{fault:?} of {name} is there"), RESUMES * 2, || async {
-        Ok(fault.is_there(cluster, n).await?.then_some(()))
-    })
-    .await?;
+    fault.confirm(cluster, n).await?;
     fault.end(cluster, n).await?;
     load.goes_on(RESUMES).await?;
     Ok(gap)

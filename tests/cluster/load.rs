@@ -265,6 +265,16 @@ impl Load {
         .await
     }
 
+    /// Waits for five hundred more confirmed acks of the consumer.
+    pub(crate) async fn consumes(&self, limit: Duration) -> Outcome {
+        let count = || lock(&self.told).confirmed.len();
+        let begin = count();
+        natterjack_tests::eventually("consuming goes on", limit, || async {
+            Ok((count() >= begin + 500).then_some(()))
+        })
+        .await
+    }
+
     /// The longest time since `from` in which no message was acknowledged, in seconds.
     pub(crate) fn longest_gap(&self, from: Instant) -> f64 {
         let told = lock(&self.told);

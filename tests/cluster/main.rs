@@ -3,6 +3,7 @@
 
 mod check;
 mod clocks;
+mod consumer_group;
 mod damage;
 mod disks;
 mod faults;

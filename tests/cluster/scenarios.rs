@@ -156,6 +156,12 @@ pub(crate) const ALL: &[Scenario] = &[
         run: |c| Box::pin(replace(c)),
     },
     Scenario {
+        name: "consumer-group",
+        about: "a consumer gets a raft group of its own, whose leader suffers, and gives it up again",
+        is_selected: true,
+        run: |c| Box::pin(crate::consumer_group::run(c)),
+    },
+    Scenario {
         name: "upgrade",
         about: "from the build that `--from` names to this one, back, and again",
         is_selected: false,

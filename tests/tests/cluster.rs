@@ -3,6 +3,7 @@
 mod bursts;
 mod cluster_accounts;
 mod cluster_requests;
+mod consumer_groups;
 mod consumer_leaders;
 mod copies;
 mod failover;

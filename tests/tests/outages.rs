@@ -54,7 +54,7 @@ pub(super) fn is_done(answer: &Value) -> bool {
 }
 
 /// Names in the `cluster` of an info, the leader first.
-fn names(info: &Value) -> Vec<&str> {
+pub(super) fn names(info: &Value) -> Vec<&str> {
     let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();
     let names = [&info["cluster"]["leader"]].into_iter();
     let names = names.chain(replicas.map(|replica| &replica["name"]));
@@ -62,7 +62,7 @@ fn names(info: &Value) -> Vec<&str> {
 }
 
 /// Position of a server in the list that [`cluster`] gives.
-fn position(name: &str) -> Outcome<usize> {
+pub(super) fn position(name: &str) -> Outcome<usize> {
     Ok(name.trim_start_matches('n').parse::<usize>()? - 1)
 }
 
@@ -86,7 +86,7 @@ pub(super) async fn stream(server: &Server, replicas: usize) -> Outcome<Vec<usiz
     names(&info).into_iter().map(position).collect()
 }
 
-async fn page(server: &Server, path: &str) -> Outcome<Value> {
+pub(super) async fn page(server: &Server, path: &str) -> Outcome<Value> {
     let text = server.page(path).await?;
     let (_, body) = text.split_once("\r\n\r\n").ok_or("no head")?;
     Ok(serde_json::from_str(body)?)
@@ -106,7 +106,7 @@ pub(super) async fn operator(server: &Server) -> Outcome<Client> {
     Ok(options.connect(server.url()).await?)
 }
 
-async fn advisory(advisories: &mut async_nats::Subscriber) -> Outcome<Value> {
+pub(super) async fn advisory(advisories: &mut async_nats::Subscriber) -> Outcome<Value> {
     let message = within("an advisory", SOON, async { Ok(advisories.next().await) }).await?;
     Ok(serde_json::from_slice(
         &message.ok_or("no more advisories")?.payload,

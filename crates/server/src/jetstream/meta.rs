@@ -8,6 +8,7 @@ mod choosing;
 mod comparing;
 mod consumer_names;
 mod copies;
+mod doomed;
 mod founding;
 mod group;
 mod held;
@@ -34,14 +35,16 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::JetStream;
-use crate::peers::Peers;
+use crate::peers::{Peers, Topic};
 use crate::spawn::vital;
-pub(super) use advisories::{consumer_elected, rescued};
+pub(super) use advisories::{consumer_elected, consumer_quorum_lost, rescued};
+pub(super) use catching_up::saved;
 pub(crate) use comparing::Content;
 pub(crate) use group::MetaGroup;
-pub(crate) use infos::replicas;
+pub(crate) use infos::{consumer_group_name, replicas};
 pub(super) use infos::{consumer_servers, copies};
 pub(crate) use questions::{Changed, Question, Uses};
+pub(super) use quorum::Stranded;
 pub(super) use serving::report;
 
 /// Changes after which the whole list is saved.
@@ -51,6 +54,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Takes part in the list of streams of a cluster, for as long as JetStream runs.
 async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
+    jetstream.remove_orphaned_logs().await;
     let group = match MetaGroup::start(&jetstream, peers).await {
         Ok(group) => group,
         Err(error) => {
@@ -61,7 +65,8 @@ async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     group.listen(&jetstream);
     group.lend();
     group.take_archives();
-    group.take_reports();
+    group.take_reports(Topic::Served, |task, from, report| task.take_report(from, report));
+    group.take_reports(Topic::Summary, |task, _, summary| task.group.on_summary(summary));
     let weak = Arc::downgrade(&group);
     let keeping = keeping::keep(weak.clone(), Arc::downgrade(&jetstream));
     jetstream.keep_task(vital("The maintenance of replicas", keeping));

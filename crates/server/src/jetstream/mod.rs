@@ -6,6 +6,7 @@ mod backlog;
 mod backup;
 mod configs;
 pub(crate) mod domain;
+mod group_logs;
 mod host;
 mod inbox;
 mod late_accounts;
@@ -58,7 +59,7 @@ use tokio::task::JoinHandle;
 pub(crate) use account::JsAccount;
 pub(crate) use host::Host;
 use meta::MetaLog;
-pub(crate) use meta::{MetaGroup, replicas as members_of};
+pub(crate) use meta::{MetaGroup, consumer_group_name, replicas as members_of};
 use storage::{encryption, folder, lock, memory_budget, reserve, resources};
 use stream::Stream;
 use stream_task::{Log, StreamTask};
@@ -451,7 +452,7 @@ impl JetStream {
             drop(stopped.await);
         }
         // Requests that still arrive must not meet a closed store.
-        let members = streams.iter().filter_map(|stream| stream.member());
+        let members = streams.iter().flat_map(|stream| stream.all_members());
         let stopping: Vec<_> = members.map(|member| async move { member.stop().await }).collect();
         futures_util::future::join_all(stopping).await;
         self.meta.save();

@@ -11,7 +11,7 @@ use natterjack_raft::member::{Inbox, JournalLog, Mark, ServerId, Start};
 
 use super::meta;
 use super::stream::Stream;
-use crate::peers::Peers;
+use crate::peers::{Peers, Topic};
 
 /// Keeps a member reachable until it is dropped.
 pub(super) type Registered = Box<dyn Any + Send>;
@@ -20,6 +20,16 @@ pub(super) type Registered = Box<dyn Any + Send>;
 pub(super) trait GroupNetwork: Send + Sync {
     /// Number of this server.
     fn me(&self) -> ServerId;
+
+    /// Number of the group in its cluster.
+    fn group(&self) -> Option<u64> {
+        None
+    }
+
+    /// Whether this server's disk takes entries.
+    fn can_write(&self) -> bool {
+        true
+    }
 
     /// Starts the member of this server.
     fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member>>;
@@ -50,6 +60,14 @@ impl GroupNetwork for AmongPeers {
         self.peers.me()
     }
 
+    fn group(&self) -> Option<u64> {
+        Some(self.group)
+    }
+
+    fn can_write(&self) -> bool {
+        !self.peers.cannot_write()
+    }
+
     fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member>> {
         let start = Start {
             me: self.peers.me(),
@@ -65,7 +83,7 @@ impl GroupNetwork for AmongPeers {
 
     fn report(&self, member: &Member, report: Vec<u8>) {
         if let Some(leader) = member.status().leader {
-            meta::report(&self.peers, self.group, leader, &report);
+            meta::report(&self.peers, Topic::Served, self.group, leader, &report);
         }
     }
 

@@ -16,9 +16,9 @@ use tokio::sync::oneshot;
 use super::account::JsAccount;
 use super::reach::{self, AmongPeers, GroupNetwork};
 use super::stream::Stream;
-use super::stream_task::{Ended, Log, Part, StreamTask};
+use super::stream_task::{Ended, Log, Part, ShownGroup, StreamTask};
 use super::wire::Wire;
-use super::{JetStream, limits, services, strays, upstream};
+use super::{JetStream, group_logs, limits, services, strays, upstream};
 use crate::clock;
 use crate::spawn::{aside, vital};
 
@@ -96,6 +96,22 @@ impl Stream {
     /// This server's member of the raft group. It is replaced when its log fails.
     pub(crate) fn member(&self) -> Option<Arc<Member>> {
         self.member.lock().clone()
+    }
+
+    /// The same, and its members of the groups of the stream's consumers.
+    pub(super) fn all_members(&self) -> Vec<Arc<Member>> {
+        let groups = self.groups.lock();
+        let of_consumers = groups.iter().filter_map(|group| group.member.clone());
+        of_consumers.chain(self.member()).collect()
+    }
+
+    /// The own group of the consumer `name`, if it has one.
+    pub(crate) fn consumer_group(&self, name: &str) -> Option<ShownGroup> {
+        self.groups
+            .lock()
+            .iter()
+            .find(|group| group.consumer == name)
+            .cloned()
     }
 }
 
@@ -222,7 +238,7 @@ impl JsAccount {
             task.end(sender);
         });
         let Ok(ended) = receiver.await else { return };
-        if let Some(member) = stream.member() {
+        for member in stream.all_members() {
             member.stop().await;
         }
         if !keep_files {
@@ -279,6 +295,9 @@ impl JetStream {
 
     /// Records durably that a replica was removed.
     async fn forget_replica(&self, group: u64, local: GroupId) {
+        for number in self.group_logs(group) {
+            self.remove_group_log(number).await;
+        }
         // In this order, a restart in between never takes the rest for a stream of its own.
         let mut done = self.disown(local).await;
         if done.is_ok() {
@@ -289,10 +308,13 @@ impl JetStream {
         }
     }
 
-    /// Groups with a replica stored on this server.
+    /// Groups of streams with a replica stored on this server.
     pub(super) fn stored_replicas(&self) -> Vec<u64> {
-        self.meta
-            .read(|local| local.replicas().map(|(group, _)| group).collect())
+        let mut all: Vec<u64> = self
+            .meta
+            .read(|local| local.replicas().map(|(group, _)| group).collect());
+        all.retain(|group| group_logs::stream_of(*group).is_none());
+        all
     }
 
     /// Removes the stored replica of a group that was not opened since the start, if `is_gone` agrees for the stream's

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::backlog::Backlog;
 use super::inbox::{Call, Inbox, Item, Room};
-use super::stream_task::StreamTask;
+use super::stream_task::{ShownGroup, StreamTask};
 use crate::account::Watcher;
 use crate::clock;
 use crate::mailbox::{Gate, Mailbox};
@@ -55,6 +55,8 @@ pub(crate) struct Stream {
     pub(super) has_new_names: AtomicBool,
     /// Whether other servers serve some of its consumers.
     pub(super) has_away: AtomicBool,
+    /// Raft groups that its consumers have of their own.
+    pub(crate) groups: Mutex<Vec<ShownGroup>>,
     pub(super) inbox: Mailbox<Inbox>,
     pub(super) backlog: Backlog,
     /// Wakes its task when background work of its store has ended.
@@ -106,6 +108,7 @@ impl Stream {
             consumers: RwLock::default(),
             has_new_names: AtomicBool::new(false),
             has_away: AtomicBool::new(false),
+            groups: Mutex::default(),
             inbox: Mailbox::behind(Gate::shedding(INBOX_BYTES)),
             backlog: Backlog::default(),
             job_ended: Notify::new(),

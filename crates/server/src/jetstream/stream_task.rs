@@ -7,6 +7,7 @@ mod copied;
 mod creations;
 mod current;
 mod direct;
+mod groups;
 mod lease;
 mod log;
 mod overload;
@@ -27,6 +28,8 @@ use tokio::time::timeout;
 
 use self::creations::Creations;
 use self::current::HeldGets;
+use self::groups::Groups;
+pub(crate) use self::groups::ShownGroup;
 use self::lease::Unleased;
 pub(super) use self::log::Log;
 pub(super) use self::part::Part;
@@ -62,6 +65,7 @@ pub(crate) struct StreamTask {
     held_gets: HeldGets,
     unleased: Unleased,
     creations: Creations,
+    groups: Groups,
     /// Deliver subjects watched, by consumer.
     pub(super) watched: HashMap<u32, Vec<u8>>,
     upkeep_at: u64,
@@ -91,6 +95,7 @@ impl StreamTask {
             stream: Arc::clone(stream),
             group,
             wire,
+            groups: Groups::new(&log),
             log,
             flying: VecDeque::new(),
             waiting: HashMap::new(),
@@ -147,7 +152,11 @@ impl StreamTask {
                 continue;
             }
             let now = clock::mono();
-            let due = [self.deadline_ns(clock::now()), self.held_gets.deadline_ns()];
+            let due = [
+                self.deadline_ns(clock::now()),
+                self.held_gets.deadline_ns(),
+                self.groups_deadline_ns(),
+            ];
             let due = due.into_iter().flatten().min().unwrap_or(u64::MAX);
             let wait = Duration::from_nanos(due.min(self.upkeep_at).saturating_sub(now));
             // Slightly late at most: stream timers are in nanoseconds, the runtime's in milliseconds.
@@ -171,6 +180,7 @@ impl StreamTask {
         self.read_all();
         self.ended = Some(ended);
         self.unwatch_all();
+        self.leave_groups();
     }
 
     pub(super) fn key(&self, consumer: u32) -> u64 {
@@ -215,8 +225,10 @@ impl StreamTask {
             self.group.on_tick(now, &mut self.wire);
         }
         self.release_gets(now.mono_ns);
+        self.tend_groups(now);
         self.settle_consumers();
         let more = !self.is_off && self.group.run(now, &mut self.wire, ROUND_MESSAGES);
+        self.run_groups(now);
         // If the upkeep below ends an overload, no event would follow to have the waiting proposals written.
         let is_held_back = self.group.store().is_behind();
         self.pump(now);

@@ -8,7 +8,7 @@ use natterjack_store::LogIndex;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use crate::jetstream::MetaGroup;
+use crate::jetstream::{MetaGroup, consumer_group_name};
 use crate::peers::Peer;
 use crate::server::Server;
 
@@ -131,7 +131,32 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
             (assigned.raft_group(), page)
         })
     });
-    of_account.collect()
+    of_account.chain(consumer_groups(meta, account, system)).collect()
+}
+
+/// The groups that consumers of `account` have of their own.
+fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String, Value)> {
+    let (me, peers) = (meta.peers.me(), meta.peers.all());
+    let is_wanted =
+        |number| meta.read(|registry| registry.group(number).is_some_and(|a| a.account == account));
+    let mut pages = Vec::new();
+    for (number, replica) in meta
+        .held
+        .all()
+        .into_iter()
+        .filter(|(number, _)| is_wanted(*number))
+    {
+        let groups = replica.stream.groups.lock().clone();
+        pages.extend(groups.into_iter().filter_map(|own| {
+            let member = own.member?;
+            let status = member.status();
+            let mut page = group(me, &status, None, &peers, system);
+            add_applied(&mut page, &status, &member);
+            let name = consumer_group_name(number, &own.consumer, own.is_in_memory, own.servers.len());
+            Some((name, page))
+        }));
+    }
+    pages
 }
 
 /// The page: the groups of the account `acc`, by default the system's, or the one named by `group`.

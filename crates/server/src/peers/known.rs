@@ -172,6 +172,7 @@ impl Directory {
             last_heard: known.heard.map_or(now, |at| now.saturating_sub(at)),
             has_jetstream: !known.beat.is_off,
             cannot_write: known.beat.disk_full || known.beat.disk_hangs,
+            level: known.hello.level,
             lost_hubs: known.beat.lost_hubs.iter().cloned().collect(),
         })
     }

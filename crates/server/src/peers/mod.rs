@@ -55,7 +55,9 @@ const CALL_MAX_PER_MIB: Duration = Duration::from_secs(1);
 /// Requests that one group answers at a time.
 const GROUP_CALLS_MAX: usize = 16;
 /// Protocol level that this version understands.
-const LEVEL: u32 = 1;
+const LEVEL: u32 = LEVEL_CONSUMERS;
+/// Level from which servers know groups of consumers, and deletions of consumers in the list of streams.
+pub(crate) const LEVEL_CONSUMERS: u32 = 2;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]
@@ -78,6 +80,15 @@ pub(crate) struct Peer {
     pub(crate) cannot_write: bool,
     /// Accounts whose streams others are to lead, because their hub is out of its reach.
     pub(crate) lost_hubs: BTreeSet<String>,
+    /// Protocol level that it understands; 0 if it was never heard.
+    pub(crate) level: u32,
+}
+
+impl Peer {
+    /// Whether it is known to run a version below protocol `level`.
+    pub(crate) fn is_before(&self, level: u32) -> bool {
+        (1..level).contains(&self.level)
+    }
 }
 
 /// An account has lost a hub on this server, for as long as this is held.
@@ -108,6 +119,8 @@ pub(crate) enum Topic {
     Copy = 4,
     /// A report on consumers to the leader of their stream.
     Served = 5,
+    /// A summary of a consumer's own group, to the leader of its stream.
+    Summary = 6,
 }
 
 /// A small request to another server. Its answer comes from the handler that is there for its topic.
@@ -313,6 +326,7 @@ impl Peers {
             has_jetstream: !self.is_removed(),
             cannot_write: self.cannot_write(),
             lost_hubs: self.lost_hubs(),
+            level: LEVEL,
         };
         let mut all: Vec<_> = self.directory.lock().peers(self.now()).collect();
         all.push(me);
@@ -413,8 +427,14 @@ impl Peers {
 
     /// Has `member` answer requests for `group` and take part in elections, until the handle is dropped.
     pub(crate) fn host(self: &Arc<Self>, group: u64, member: Arc<Member>) -> Hosted {
+        self.host_after(group, member, Duration::ZERO)
+    }
+
+    /// The same for a member that starts no election before `delay` is over.
+    pub(crate) fn host_after(self: &Arc<Self>, group: u64, member: Arc<Member>, delay: Duration) -> Hosted {
         let seat = Arc::new(Seat {
             group,
+            campaigns_from: self.now() + delay,
             member,
             course: Mutex::new(Course::new(Elections::new(self.me, group))),
             room: Semaphore::new(GROUP_CALLS_MAX),

@@ -24,6 +24,8 @@ const URGENT: u64 = 0;
 pub(super) struct Seat {
     pub(super) group: u64,
     pub(super) member: Arc<Member>,
+    /// Earliest time at which the member starts an election, unless it has had a leader.
+    pub(super) campaigns_from: Duration,
     pub(super) course: Mutex<Course>,
     /// Requests of other members that are being answered.
     pub(super) room: Semaphore,
@@ -91,6 +93,8 @@ fn round(peers: &Peers, is_turn: impl Fn(u64) -> bool) -> Vec<u64> {
             let ahead = if seat.group == URGENT { 0 } else { campaigns };
             course.elections.set_campaigns(ahead);
             let act = course.elections.decide(now, &status, &heard, rand::random());
+            let may_campaign = now >= seat.campaigns_from || status.leader.is_some();
+            let act = act.filter(|act| may_campaign || !matches!(act, Act::Elect { .. }));
             campaigns += usize::from(course.elections.is_campaigning());
             if let Some(act) = act {
                 if act != Act::Beat {

@@ -25,6 +25,7 @@ use super::{ApiTask, Request, audit, consumer, encode_error};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{Changed, MetaGroup, Question, Uses};
+use crate::jetstream::stream::Stream;
 use crate::router::sub::Target;
 use crate::spawn::aside;
 
@@ -84,12 +85,51 @@ impl Later {
 
     /// Names or lists the consumers of the offline stream `group`, as its leader last told them.
     pub(super) fn offline_consumers(&self, group: u64) {
-        let all = self.group.consumer_names.of(group).ok_or(errors::STREAM_OFFLINE);
+        let mut all = self.group.consumer_names.of(group).ok_or(errors::STREAM_OFFLINE);
+        if let Ok(all) = &mut all {
+            all.retain(|name| !self.group.is_doomed(group, name));
+        }
         let strict = self.account.strict();
         match all.and_then(|all| consumer::unserved(&self.request, self.kind, &all, strict)) {
             Ok(out) => self.answer(&out),
             Err(error) => self.refuse(&error),
         }
+    }
+
+    /// Deletes the consumer `name` of stream `group`, which has no leader. Only a `replica` knows that it does not exist:
+    /// the names of an offline stream's consumers may be old.
+    pub(super) async fn doom(self, group: u64, name: String, replica: Option<Arc<Stream>>) {
+        let (is_known, unknown) = match replica {
+            Some(stream) => {
+                let seen = stream.seen_consumers().await;
+                (
+                    seen.iter().any(|seen| seen.info.name == name),
+                    errors::CONSUMER_NOT_FOUND,
+                )
+            }
+            None => {
+                let names = self.group.consumer_names.of(group);
+                (
+                    names.is_some_and(|names| names.contains(&name)),
+                    errors::CONSUMER_OFFLINE,
+                )
+            }
+        };
+        let done = match () {
+            () if !self.request.is_empty() => Err(errors::NOT_EMPTY_REQUEST),
+            () if !is_known => Err(unknown),
+            () => self.group.doom(group, name).await,
+        };
+        match done {
+            Ok(()) => self.succeed(),
+            Err(error) => self.refuse(&error),
+        }
+    }
+
+    fn succeed(&self) {
+        let mut out = Vec::new();
+        response::success(&mut out, self.kind);
+        self.answer(&out);
     }
 
     /// Has the stream's leader answer, once it has applied entry `index` of the meta group. As on nats-server, nobody
@@ -134,9 +174,7 @@ impl Later {
             .iter()
             .map(|server| self.group.ask::<bool>(*server, &question));
         let _gone = join_all(asked).await;
-        let mut out = Vec::new();
-        response::success(&mut out, self.kind);
-        self.answer(&out);
+        self.succeed();
     }
 
     /// Answers with a page of stream infos from the streams' leaders.
@@ -196,7 +234,18 @@ impl Later {
             .group
             .read(|registry| registry.of_account(name).cloned().collect());
         let used = streams.iter().map(|assigned| {
-            let without_leader = || (0, self.group.consumer_names.count(assigned.group));
+            let without_leader = || {
+                let doomed = self
+                    .group
+                    .read(|registry| registry.doomed(assigned.group).map_or(0, BTreeMap::len));
+                (
+                    0,
+                    self.group
+                        .consumer_names
+                        .count(assigned.group)
+                        .saturating_sub(doomed as u64),
+                )
+            };
             let (bytes, consumers) = held.get(&assigned.group).copied().unwrap_or_else(without_leader);
             Used {
                 config: &assigned.config,

@@ -254,6 +254,9 @@ impl Asked {
     pub(super) fn consumers_of_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let seen = task.group.seen_consumers(clock::now());
         let mut all: Vec<String> = seen.into_iter().map(|seen| seen.info.name).collect();
+        if let (Some(meta), Some(group)) = (self.account.jetstream.group(), task.group_number()) {
+            all.retain(|name| !meta.is_doomed(group, name));
+        }
         all.sort_unstable();
         unserved(&self.request, self.kind, &all, self.account.strict())
     }
@@ -338,6 +341,11 @@ impl Asked {
     pub(super) fn consumer_reset(self, task: &mut StreamTask, name: &str) {
         // Nobody answers for a missing consumer.
         let Ok(id) = Self::lookup(task, name) else { return };
+        // A reset may start at the ack floor.
+        task.without_group(id, move |task| self.reset(task, id));
+    }
+
+    fn reset(self, task: &mut StreamTask, id: u32) {
         match self.wanted_reset(task, id) {
             Ok(next) => {
                 let ticket = task.ticket(move |task, outcome| {

@@ -71,9 +71,12 @@ fn wanted_step_down(account: &JsAccount, request: &Request) -> Result<StepDown, 
 /// The servers of a consumer whose stream this server leads.
 struct ConsumerServers {
     stream: Arc<Stream>,
+    id: u32,
     name: String,
-    /// Servers of the stream, which all have the consumer's state.
+    /// Servers of the stream.
     members: BTreeSet<u64>,
+    /// Members of the consumer's own group. Without one, all servers of the stream have its state.
+    own: Option<BTreeSet<u64>>,
     /// Number of replicas that the consumer asks for.
     copies: usize,
     /// The server that serves it; 0 during a hand-over.
@@ -89,13 +92,15 @@ impl ConsumerServers {
     ) -> Result<Self, ApiError> {
         let stream = account.stream(stream).ok_or(errors::STREAM_NOT_FOUND)?;
         let consumer = name.to_owned();
-        let known = stream.ask(move |task| task.config_of(&consumer)).await;
-        let (config, served_by) = known.flatten().ok_or(errors::CONSUMER_NOT_FOUND)?;
+        let known = stream.ask(move |task| task.placement_of(&consumer)).await;
+        let placed = known.flatten().ok_or(errors::CONSUMER_NOT_FOUND)?;
         let members = stream.replicas().members.all();
         Ok(Self {
             name: name.to_owned(),
-            copies: copies(&config, stream.config().retention, members.len()),
-            leader: match served_by {
+            id: placed.id,
+            own: placed.own_servers.map(BTreeSet::from_iter),
+            copies: copies(&placed.config, stream.config().retention, members.len()),
+            leader: match placed.served_by {
                 ServedBy::Here(_) => group.peers.me(),
                 ServedBy::Server(server) => server,
                 ServedBy::Nobody => 0,
@@ -110,9 +115,18 @@ impl ConsumerServers {
         consumer_servers(&self.members, Some(leader), self.copies).contains(&server)
     }
 
-    fn hand_over(self, next: u64) {
+    async fn hand_over(self, group: &MetaGroup, next: u64) {
         let name = self.name;
-        self.stream.call(move |task| task.hand_over(&name, next));
+        let is_done = self.stream.ask(move |task| task.hand_over(&name, next)).await;
+        if let (Some(false), Some(number)) = (is_done, group.held.group_of(&self.stream)) {
+            let question = Question::Yield {
+                group: number,
+                consumer: self.id,
+                to: next,
+            };
+            // As on nats-server, success does not promise another leader.
+            let _unanswered = group.ask::<()>(self.leader, &question).await;
+        }
     }
 }
 
@@ -127,8 +141,9 @@ async fn consumer_step_down(
     let servers = ConsumerServers::find(account, group, stream, name).await?;
     if servers.copies > 1 {
         let wanted = wanted_step_down(account, request)?;
-        let next = group.successor(servers.leader, &servers.members, wanted.placement.as_ref())?;
-        servers.hand_over(next);
+        let members = servers.own.as_ref().unwrap_or(&servers.members);
+        let next = group.successor(servers.leader, members, wanted.placement.as_ref())?;
+        servers.hand_over(group, next).await;
     }
     Ok(())
 }
@@ -142,11 +157,26 @@ async fn remove_consumer_peer(
     name: &str,
 ) -> Result<(), ApiError> {
     let servers = ConsumerServers::find(account, group, stream, name).await?;
+    if let Some(own) = &servers.own {
+        let gone = group.server(peer).filter(|id| own.contains(id));
+        let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
+        let fit = servers
+            .members
+            .iter()
+            .filter(|id| **id != gone && group.peers.is_online(**id));
+        if fit.count() < own.len() {
+            return Err(errors::PEER_REMAP);
+        }
+        servers
+            .stream
+            .call(move |task| task.group.close_group(servers.id, gone));
+        return Ok(());
+    }
     let gone = group.server(peer).filter(|id| servers.shows(servers.leader, *id));
     let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
     let fits = |id: &&u64| group.peers.is_online(**id) && !servers.shows(**id, gone);
     let next = *servers.members.iter().find(fits).ok_or(errors::PEER_REMAP)?;
-    servers.hand_over(next);
+    servers.hand_over(group, next).await;
     Ok(())
 }
 

@@ -120,7 +120,11 @@ impl Asked {
             let done = asked.consumer_info(task, &wanted);
             asked.finish(task, done);
         };
-        let passed = match task.group.consumers().lookup(&name) {
+        let id = task.group.consumers().lookup(&name);
+        if let Some(error) = id.and_then(|id| task.refusal_of_group(id)) {
+            return self.finish(task, Err(error));
+        }
+        let passed = match id {
             Some(id) => self.pass_on(task, id, alone),
             None => Some(self),
         };

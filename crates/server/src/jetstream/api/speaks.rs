@@ -30,6 +30,13 @@ enum AnswerRole {
     FromReplica(Arc<Stream>),
     /// It names the consumers of the offline stream with this group.
     NameConsumers(u64),
+    /// It deletes a consumer of a stream without a leader.
+    Doom {
+        group: u64,
+        consumer: String,
+        /// This server's replica, unless the stream is offline.
+        replica: Option<Arc<Stream>>,
+    },
 }
 
 /// Calls that the leader of the meta group answers.
@@ -73,8 +80,13 @@ const fn led<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
 }
 
 /// Role of the server that speaks for a stream without a quorum.
-fn without_quorum(call: &ApiCall<'_>, stream: &Arc<Stream>) -> AnswerRole {
+fn without_quorum(call: &ApiCall<'_>, group: u64, stream: &Arc<Stream>) -> AnswerRole {
     match call {
+        ApiCall::ConsumerDelete { consumer, .. } => AnswerRole::Doom {
+            group,
+            consumer: (*consumer).to_owned(),
+            replica: Some(Arc::clone(stream)),
+        },
         ApiCall::StreamInfo { .. } | ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
             AnswerRole::FromReplica(Arc::clone(stream))
         }
@@ -86,11 +98,16 @@ fn without_quorum(call: &ApiCall<'_>, stream: &Arc<Stream>) -> AnswerRole {
 }
 
 /// Role of the meta group's leader for a stream whose servers are all away. It knows only the names of its consumers,
-/// and these may be old: it neither deletes a consumer nor reports one as missing.
-const fn while_offline(call: &ApiCall<'_>, group: u64) -> AnswerRole {
+/// and these may be old: it reports none as missing.
+fn while_offline(call: &ApiCall<'_>, group: u64) -> AnswerRole {
     AnswerRole::Refuse(match call {
-        ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerDelete { .. } | ApiCall::ConsumerPause { .. } => {
-            errors::CONSUMER_OFFLINE
+        ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerPause { .. } => errors::CONSUMER_OFFLINE,
+        ApiCall::ConsumerDelete { consumer, .. } => {
+            return AnswerRole::Doom {
+                group,
+                consumer: (*consumer).to_owned(),
+                replica: None,
+            };
         }
         ApiCall::ConsumerCreate { .. } | ApiCall::ConsumerDurableCreate { .. } => {
             errors::INSUFFICIENT_RESOURCES
@@ -101,6 +118,26 @@ const fn while_offline(call: &ApiCall<'_>, group: u64) -> AnswerRole {
         }
         _ => return AnswerRole::Silent,
     })
+}
+
+/// Error of a call about a consumer that is deleted, while its stream may still have it.
+fn of_doomed(call: &ApiCall<'_>, is_doomed: impl Fn(&str) -> bool) -> Option<ApiError> {
+    match *call {
+        ApiCall::ConsumerInfo { consumer, .. }
+        | ApiCall::ConsumerDelete { consumer, .. }
+        | ApiCall::ConsumerPause { consumer, .. } => {
+            is_doomed(consumer).then_some(errors::CONSUMER_NOT_FOUND)
+        }
+        // The new consumer would be deleted in its place.
+        ApiCall::ConsumerCreate {
+            consumer: Some(consumer),
+            ..
+        }
+        | ApiCall::ConsumerDurableCreate { consumer, .. } => {
+            is_doomed(consumer).then_some(errors::CLUSTER_NOT_AVAIL)
+        }
+        _ => None,
+    }
 }
 
 /// Runs `answer` after [`DELAY`], or at once if this server is alone.
@@ -131,6 +168,16 @@ impl ApiTask {
             AnswerRole::NameConsumers(number) => {
                 let later = Later::new(&self.account, &group, request, call.response());
                 after_leaders(&group, move || later.offline_consumers(number));
+            }
+            AnswerRole::Doom {
+                group: number,
+                consumer,
+                replica,
+            } => {
+                let later = Later::new(&self.account, &group, request, call.response());
+                after_leaders(&group, move || {
+                    drop(tokio::spawn(later.doom(number, consumer, replica)))
+                });
             }
             AnswerRole::FromReplica(stream) => {
                 let Some(handed) = StreamCall::new(call) else {
@@ -171,11 +218,14 @@ impl ApiTask {
             // The leader of the meta group reports a missing stream.
             return of_list();
         };
-        match group.held.get(assigned.group) {
+        let role = match group.held.get(assigned.group) {
             Some(replica) if replica.leads() => AnswerRole::Answer,
-            Some(replica) if replica.speaks_without_quorum() => without_quorum(call, &replica.stream),
+            Some(replica) if replica.speaks_without_quorum() => {
+                without_quorum(call, assigned.group, &replica.stream)
+            }
             _ if group.leads() && group.is_away(&assigned) => while_offline(call, assigned.group),
-            _ => AnswerRole::Silent,
-        }
+            _ => return AnswerRole::Silent,
+        };
+        of_doomed(call, |name| group.is_doomed(assigned.group, name)).map_or(role, AnswerRole::Refuse)
     }
 }

@@ -6,7 +6,7 @@ use natterjack_jetstream::Effects as _;
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
 use natterjack_jsapi::cluster::PeerInfo;
 use natterjack_jsapi::json::write::ObjectWriter;
-use natterjack_raft::member::server_key;
+use natterjack_raft::member::{Members, server_key};
 use natterjack_subject::names::nuid;
 
 use super::super::JetStream;
@@ -82,6 +82,17 @@ fn replicas_of(meta: &MetaGroup, stream: &Stream) -> Vec<PeerInfo> {
     replicas(status.members.all(), None, &status, &meta.peers.all())
 }
 
+/// The servers of a consumer: those of its own group, or else of its stream.
+fn replicas_of_consumer(meta: &MetaGroup, stream: &Stream, name: &str) -> Vec<PeerInfo> {
+    let Some(own) = stream.consumer_group(name) else {
+        return replicas_of(meta, stream);
+    };
+    let status = own
+        .member
+        .map_or_else(|| stream.replicas(), |member| member.status());
+    replicas(own.servers, None, &status, &meta.peers.all())
+}
+
 /// Announces that this server leads a stream from now on.
 pub(super) fn stream_elected(meta: &MetaGroup, replica: &Replica) {
     let asset = Asset {
@@ -103,9 +114,26 @@ pub(in crate::jetstream) fn consumer_elected(meta: &MetaGroup, wire: &mut Wire, 
     let asset = Asset {
         stream,
         consumer: Some(name),
-        replicas: &replicas_of(meta, stream),
+        replicas: &replicas_of_consumer(meta, stream, name),
     };
     asset.announce(meta, wire, News::Elected);
+}
+
+/// Announces that a consumer of `stream` has no quorum.
+pub(in crate::jetstream) fn consumer_quorum_lost(
+    meta: &MetaGroup,
+    wire: &mut Wire,
+    stream: &Stream,
+    name: &str,
+) {
+    let (owner, stream_name) = (&wire.lane.account.name, &stream.name);
+    tracing::warn!("JetStream cluster consumer '{owner} > {stream_name} > {name}' has NO quorum, stalled.");
+    let asset = Asset {
+        stream,
+        consumer: Some(name),
+        replicas: &replicas_of_consumer(meta, stream, name),
+    };
+    asset.announce(meta, wire, News::QuorumLost);
 }
 
 /// Announces that a stream and its replicated consumers have no quorum.
@@ -122,14 +150,14 @@ pub(super) async fn quorum_lost(meta: &MetaGroup, replica: &Replica) {
     tracing::warn!("JetStream cluster stream '{owner} > {name}' has NO quorum, stalled");
     asset.announce(meta, &mut wire, News::QuorumLost);
     let retention = stream.config().retention;
+    let there = meta.peers.there();
     for seen in &consumers {
-        if copies(&seen.info.config, retention, asset.replicas.len()) > 1 {
-            let consumer = &seen.info.name;
-            tracing::warn!(
-                "JetStream cluster consumer '{owner} > {name} > {consumer}' has NO quorum, stalled."
-            );
-            let consumer = Some(consumer.as_str());
-            Asset { consumer, ..asset }.announce(meta, &mut wire, News::QuorumLost);
+        let own = stream
+            .consumer_group(&seen.info.name)
+            .map(|own| Members::voting(own.servers));
+        let goes_on = own.is_some_and(|own| own.has_quorum(|id| there.contains(&id)));
+        if copies(&seen.info.config, retention, asset.replicas.len()) > 1 && !goes_on {
+            consumer_quorum_lost(meta, &mut wire, stream, &seen.info.name);
         }
     }
     wire.lane.flush();

@@ -110,7 +110,7 @@ impl<'a> RemoteCopy<'a> {
 }
 
 /// Waits until `is_saved`.
-pub(super) async fn saved<F>(mut is_saved: impl FnMut() -> F) -> Result<(), String>
+pub(in crate::jetstream) async fn saved<F>(mut is_saved: impl FnMut() -> F) -> Result<(), String>
 where
     F: Future<Output = Option<bool>>,
 {

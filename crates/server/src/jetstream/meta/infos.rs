@@ -103,6 +103,13 @@ pub(in crate::jetstream) fn consumer_servers(
     ring.take(copies).copied().collect()
 }
 
+/// Name of the group of a consumer with so many `copies`, as nats-server would say it; `stream` is its stream's group.
+pub(crate) fn consumer_group_name(stream: u64, name: &str, is_in_memory: bool, copies: usize) -> String {
+    let storage = if is_in_memory { 'M' } else { 'F' };
+    let which = name_hash(&format!("{stream}.{name}"), NAME_CHARS);
+    format!("C-R{copies}{storage}-{which}")
+}
+
 impl MetaGroup {
     /// The `cluster` of an info on a stream that is held here.
     pub(crate) fn of_stream(&self, group: u64) -> GroupInfo {
@@ -119,7 +126,10 @@ impl MetaGroup {
         if servers.len() > 1 {
             info.raft_group = assigned.raft_group();
             let leader = self.leader_of(&replica, &status);
-            self.describe(&mut info, servers, &replica, leader);
+            self.describe(&mut info, servers, &status, leader);
+            // One that has just been elected has not been noted yet.
+            let since = replica.leads_since();
+            info.leader_since = since.or_else(|| replica.leads().then(clock::wall));
             info.desired = self.desired(&assigned, &status);
             // Operators take `current` to mean that the leader may be lost, which it may not before the new servers vote.
             let is_joint = status.members.voters.len() > 1;
@@ -241,19 +251,15 @@ impl MetaGroup {
         &self,
         info: &mut GroupInfo,
         servers: BTreeSet<ServerId>,
-        replica: &Replica,
+        status: &Status,
         leader: Option<ServerId>,
     ) {
         let peers = self.peers.all();
-        let status = replica.stream.replicas();
         info.leader = leader.map_or_else(String::new, |leader| name_of(&peers, leader));
-        // One that has just been elected has not been noted yet.
-        let since = replica.leads_since();
-        info.leader_since = since.or_else(|| replica.leads().then(clock::wall));
         info.system_account = true;
         info.traffic_account = self.host.system_account().to_owned();
         let except = leader.map(|_| self.peers.me());
-        info.replicas = replicas(servers, except, &status, &peers);
+        info.replicas = replicas(servers, except, status, &peers);
     }
 
     /// The `cluster` of an info on a consumer.
@@ -274,12 +280,15 @@ impl MetaGroup {
             info.leader = leader.map_or_else(String::new, |leader| name_of(&self.peers.all(), leader));
             return info;
         }
-        let servers = consumer_servers(&assigned.members, leader, copies);
-        self.describe(&mut info, servers, &replica, leader);
-        info.leader_since = None;
-        let storage = if consumer.config.mem_storage { 'M' } else { 'F' };
-        let which = name_hash(&format!("{group}.{}", consumer.name), NAME_CHARS);
-        info.raft_group = format!("C-R{copies}{storage}-{which}");
+        let own = replica.stream.consumer_group(&consumer.name);
+        let servers = match &own {
+            Some(own) => own.servers.iter().copied().collect(),
+            None => consumer_servers(&assigned.members, leader, copies),
+        };
+        let member = own.and_then(|own| own.member);
+        let status = member.map_or_else(|| replica.stream.replicas(), |member| member.status());
+        self.describe(&mut info, servers, &status, leader);
+        info.raft_group = consumer_group_name(group, &consumer.name, consumer.config.mem_storage, copies);
         info
     }
 

@@ -80,6 +80,8 @@ enum Job {
     Configure(Arc<Assigned>, Replica),
     /// Give the stream's group its servers.
     Place(Arc<Assigned>, Replica),
+    /// Delete consumers that were deleted while the stream had no leader.
+    Bury(u64, Replica),
     /// Take over what the replica lacks.
     CatchUp(u64, Replica),
     /// Replace damaged messages.
@@ -95,6 +97,7 @@ impl Job {
                 (assigned.account.clone(), assigned.config.name.clone())
             }
             Self::End(_, replica)
+            | Self::Bury(_, replica)
             | Self::CatchUp(_, replica)
             | Self::Mend(_, replica)
             | Self::Compare(_, replica) => (
@@ -149,29 +152,8 @@ impl Job {
                 }
                 Ok(())
             }
-            Self::Place(assigned, replica) => {
-                let Some(member) = replica.stream.member() else {
-                    return Ok(());
-                };
-                let (me, mut wanted) = (group.peers.me(), assigned.members.clone());
-                if !wanted.contains(&me) {
-                    // A member that stays takes this server out of the group.
-                    let members = member.status().members;
-                    if wanted.iter().any(|id| members.is_voter(*id)) {
-                        let mut staying = group.peers.all();
-                        staying.retain(|peer| wanted.contains(&peer.id));
-                        let handed = group.hand_over_to(&member, &staying, None).await;
-                        return handed.map_err(|e| e.description.into_owned());
-                    }
-                    wanted.insert(me);
-                }
-                let members = Members::voting(wanted);
-                match member.change(&members).await {
-                    // A large stream takes many rounds, and a cancelled move ends them.
-                    Ok(()) | Err(ChangeError::Behind(_)) => Ok(()),
-                    Err(error) => Err(error.to_string()),
-                }
-            }
+            Self::Place(assigned, replica) => place(&assigned, group, &replica).await,
+            Self::Bury(number, replica) => group.bury(number, &replica).await,
             Self::CatchUp(number, replica) => match replica.stream.lack() {
                 Some(lack) => catch_up(group, number, &replica, lack).await,
                 None => Ok(()),
@@ -188,6 +170,35 @@ impl Job {
                 Ok(())
             }
         }
+    }
+}
+
+/// Takes a step towards the servers that the list names for a stream.
+async fn place(assigned: &Assigned, group: &MetaGroup, replica: &Replica) -> Result<(), String> {
+    let Some(member) = replica.stream.member() else {
+        return Ok(());
+    };
+    if group.has_leaving_groups(assigned, replica) {
+        // These need their servers until they have handed their last acks over.
+        clock::pause(LOOK).await;
+        return Ok(());
+    }
+    let (me, mut wanted) = (group.peers.me(), assigned.members.clone());
+    if !wanted.contains(&me) {
+        // A member that stays takes this server out of the group.
+        let members = member.status().members;
+        if wanted.iter().any(|id| members.is_voter(*id)) {
+            let mut staying = group.peers.all();
+            staying.retain(|peer| wanted.contains(&peer.id));
+            let handed = group.hand_over_to(&member, &staying, None).await;
+            return handed.map_err(|e| e.description.into_owned());
+        }
+        wanted.insert(me);
+    }
+    match member.change(&Members::voting(wanted)).await {
+        // A large stream takes many rounds, and a cancelled move ends them.
+        Ok(()) | Err(ChangeError::Behind(_)) => Ok(()),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -273,6 +284,8 @@ fn jobs(group: &MetaGroup, jetstream: &JetStream, busy: &Busy) -> Vec<Job> {
                 let is_old = !same(&replica.stream.config(), &assigned.config);
                 if is_old && replica.refused != assigned.version {
                     jobs.push(Job::Configure(Arc::clone(assigned), replica.clone()));
+                } else if registry.doomed(*number).is_some() {
+                    jobs.push(Job::Bury(*number, replica.clone()));
                 } else if is_placed_otherwise(assigned, replica) {
                     jobs.push(Job::Place(Arc::clone(assigned), replica.clone()));
                 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use natterjack_jetstream::meta::{Applied, Assigned, Entry};
 use natterjack_jsapi::stream::{ApiErrorJson, Placement, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
@@ -14,12 +14,15 @@ use tokio::time::timeout;
 use super::group::MetaGroup;
 use super::held::Replica;
 use super::questions::Question;
+use crate::clock;
 use crate::peers::Peer;
 
 /// Streams that are moved to other servers in one round.
 const LOST_MAX: usize = 100;
 /// Longest time for a stopping server to hand over its leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+/// Interval of checks whether consumers have other leaders.
+const YIELD_LOOK: Duration = Duration::from_millis(10);
 /// Longest wait for the leader of a stream that is to check a configuration.
 const ELECTION: Duration = Duration::from_secs(3);
 /// Longest wait for a commit; then the outcome is unknown.
@@ -145,7 +148,28 @@ impl MetaGroup {
         let all = led.chain(self.leads().then(|| self.member()));
         let handed = all.map(|member| async move { self.hand_over(&member, None).await });
         // A leader that is not ready is replaced by an election.
-        let _late = timeout(HAND_OVER_MAX, join_all(handed)).await;
+        let _late = timeout(HAND_OVER_MAX, join(join_all(handed), self.hand_over_consumers())).await;
+    }
+
+    /// Has the consumers' own groups that are led from here log their last acks and change their leaders.
+    async fn hand_over_consumers(&self) {
+        let (there, mut yielding) = (self.peers.there(), Vec::new());
+        for (number, replica) in self.held.all() {
+            let groups = replica.stream.groups.lock().clone();
+            for own in groups {
+                let can_yield = |member: &Arc<Member>| {
+                    let status = member.status();
+                    status.leads && status.members.has_quorum(|id| there.contains(&id))
+                };
+                if let Some(member) = own.member.filter(can_yield) {
+                    self.yield_consumer(number, own.key.consumer, 0);
+                    yielding.push(member);
+                }
+            }
+        }
+        while yielding.iter().any(|member| member.status().leads) {
+            clock::pause(YIELD_LOOK).await;
+        }
     }
 
     /// Replaces servers that were removed from the cluster in the groups of their streams; where no other server can take over,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use natterjack_jetstream::meta::Assigned;
+use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiError, json};
 use natterjack_raft::member::ServerId;
@@ -134,6 +134,34 @@ pub(crate) enum Question {
         /// The request: its subject behind the prefix, and its body.
         request: (String, String),
     },
+    /// Has it hand a consumer's own group over, if it leads that: `()`.
+    Yield {
+        /// The group of the stream.
+        group: u64,
+        /// The consumer's id.
+        consumer: u32,
+        /// The next leader.
+        to: ServerId,
+    },
+    /// Has the list note a consumer as deleted. Was it not yet? `Option<bool>`, from the list's leader only.
+    Doom {
+        /// The group of the stream.
+        group: u64,
+        /// Its name.
+        consumer: String,
+    },
+    /// Which consumers of a stream are so noted? Names and entries, `Option<BTreeMap<String, u64>>`, from the list's leader only.
+    Doomed {
+        /// The group of the stream.
+        group: u64,
+    },
+    /// Has the list drop these notes: `Option<bool>`, from its leader only.
+    Bury {
+        /// The group of the stream.
+        group: u64,
+        /// The last entry that the stream has carried out.
+        upto: u64,
+    },
     /// All about these consumers, as far as it serves them: names and infos, `Vec<(String, String)>`.
     Consumers {
         /// The group of the stream.
@@ -204,6 +232,15 @@ async fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
         clock::pause(wait).await;
     }
     None
+}
+
+/// Answers a client on the way that the stream's interest went, so that it may publish at once.
+fn tell(jetstream: &JetStream, account: &str, reply: &str, answer: &str) {
+    if let Some(account) = jetstream.account(account) {
+        let mut wire = account.wire();
+        wire.answer(reply.as_bytes(), answer.as_bytes());
+        wire.lane.flush();
+    }
 }
 
 impl MetaGroup {
@@ -307,13 +344,7 @@ impl MetaGroup {
                 change,
             } => {
                 let out = self.served(group, index, change).await;
-                if let (Some(out), Some(account)) = (&out, jetstream.account(&account)) {
-                    // On the way that its interest went: who is answered may publish at once.
-                    let mut wire = account.wire();
-                    wire.answer(reply.as_bytes(), out.as_bytes());
-                    wire.lane.flush();
-                }
-                to_vec(&out)
+                to_vec(&out.inspect(|out| tell(jetstream, &account, &reply, out)))
             }
             Question::Gone { group, index } => to_vec(&self.has_removed(group, index).await),
             Question::Stores { group } => to_vec(&jetstream.stored_replicas().contains(&group)),
@@ -323,11 +354,7 @@ impl MetaGroup {
                 version,
                 placed,
             } => to_vec(&self.lists(group, version, placed).await),
-            Question::Left { group } => {
-                let led = self.held.get(group).filter(Replica::leads);
-                let members = led.map(|replica| replica.stream.replicas().members);
-                to_vec(&members.is_some_and(|members| !members.all().contains(&from)))
-            }
+            Question::Left { group } => to_vec(&self.goes_on_without(group, from)),
             Question::Voters { group } => to_vec(&self.members_of(group)),
             Question::Bring {
                 account,
@@ -346,6 +373,12 @@ impl MetaGroup {
                 request: (rest, body),
             } => to_vec(&self.answer_on_consumer(group, consumer, rest, body).await),
             Question::Consumers { group, names } => to_vec(&self.consumers_here(group, names).await),
+            Question::Yield { group, consumer, to } => to_vec(&self.yield_consumer(group, consumer, to)),
+            Question::Doom { group, consumer } => {
+                to_vec(&self.commit_doom(&Entry::Doom { group, consumer }).await)
+            }
+            Question::Doomed { group } => to_vec(&self.doomed(group)),
+            Question::Bury { group, upto } => to_vec(&self.commit_doom(&Entry::Bury { group, upto }).await),
             Question::ConsumerNames { since } => to_vec(&self.news_of_consumers(since)),
             Question::Content { group } => to_vec(&self.content(group).await),
             Question::Room => to_vec(&(jetstream.store_max(), jetstream.memory_max())),
@@ -411,6 +444,12 @@ impl MetaGroup {
             self.begins();
         }
         joins
+    }
+
+    /// Whether this server leads a stream whose group does not have `server`.
+    fn goes_on_without(&self, group: u64, server: ServerId) -> bool {
+        let led = self.held.get(group).filter(Replica::leads);
+        led.is_some_and(|replica| !replica.stream.replicas().members.all().contains(&server))
     }
 
     /// Waits until the replica of `group`, which entry `index` deleted, is gone.

@@ -17,13 +17,13 @@ const ADVISORY: Duration = Duration::from_secs(10);
 
 /// A time without a quorum.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stranded {
+pub(in crate::jetstream) struct Stranded {
     since: Instant,
     advised: Instant,
 }
 
 impl Stranded {
-    pub(super) const fn new(now: Instant) -> Self {
+    pub(in crate::jetstream) const fn new(now: Instant) -> Self {
         Self {
             since: now,
             advised: now,
@@ -36,7 +36,7 @@ impl Stranded {
     }
 
     /// Whether an advisory is due; if so, the next one is due later.
-    pub(super) fn take_due(&mut self, now: Instant) -> bool {
+    pub(in crate::jetstream) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = now.duration_since(self.advised) >= ADVISORY;
         if is_due {
             self.advised = now;

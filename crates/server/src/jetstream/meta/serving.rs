@@ -6,19 +6,27 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::ServerId;
 
 use super::super::api;
+use super::super::stream_task::StreamTask;
 use super::group::MetaGroup;
 use super::held::Replica;
-use crate::peers::{Ask, Peers, Topic};
+use crate::peers::{Ask, LEVEL_CONSUMERS, Peer, Peers, Topic};
 
 /// Sends `report` to the leader of the stream of `group`, if that is known. An unanswered report is sent again.
-pub(in crate::jetstream) fn report(peers: &Arc<Peers>, group: u64, leader: ServerId, report: &[u8]) {
+pub(in crate::jetstream) fn report(
+    peers: &Arc<Peers>,
+    topic: Topic,
+    group: u64,
+    leader: ServerId,
+    report: &[u8],
+) {
     let mut body = group.to_le_bytes().to_vec();
     body.extend_from_slice(report);
     let ask = Ask {
-        topic: Topic::Served,
+        topic,
         body: body.into(),
     };
     let peers = Arc::clone(peers);
@@ -28,8 +36,8 @@ pub(in crate::jetstream) fn report(peers: &Arc<Peers>, group: u64, leader: Serve
 }
 
 impl MetaGroup {
-    /// Takes reports on consumers of streams that this server leads, for as long as JetStream runs.
-    pub(super) fn take_reports(self: &Arc<Self>) {
+    /// Has streams that this server leads `take` the reports of `topic`, for as long as JetStream runs.
+    pub(super) fn take_reports(self: &Arc<Self>, topic: Topic, take: fn(&mut StreamTask, ServerId, &[u8])) {
         let group = Arc::downgrade(self);
         let handler = move |from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
             let group = Weak::clone(&group);
@@ -42,11 +50,11 @@ impl MetaGroup {
                 let led = group.and_then(|group| group.held.get(number).filter(Replica::leads));
                 let led = led.ok_or_else(|| io::Error::other("the stream is not led from here"))?;
                 led.stream
-                    .call(move |task| task.take_report(from, body.get(8..).unwrap_or_default()));
+                    .call(move |task| take(task, from, body.get(8..).unwrap_or_default()));
                 Ok(Bytes::new())
             })
         };
-        self.peers.answering(Topic::Served, Box::new(handler));
+        self.peers.answering(topic, Box::new(handler));
     }
 
     /// Answers a request, given as the rest of its subject and its body, on a consumer that is served here.
@@ -61,6 +69,35 @@ impl MetaGroup {
         let body = body.into_bytes();
         let told = stream.ask(move |task| api::answer_served(task, &account, &consumer, rest, body));
         told.await.flatten()
+    }
+
+    /// Servers of a stream that may be members of its consumers' groups: none while one of them runs a version without such
+    /// groups.
+    pub(in crate::jetstream) fn group_servers(&self, assigned: &Assigned) -> BTreeSet<ServerId> {
+        let is_old = |peer: &Peer| assigned.members.contains(&peer.id) && peer.is_before(LEVEL_CONSUMERS);
+        if self.peers.all().iter().any(is_old) {
+            return BTreeSet::new();
+        }
+        assigned.members.clone()
+    }
+
+    /// Whether a consumer's group has yet to end, because the stream leaves one of its servers.
+    pub(super) fn has_leaving_groups(&self, assigned: &Assigned, replica: &Replica) -> bool {
+        let staying = self.group_servers(assigned);
+        let groups = replica.stream.groups.lock();
+        groups
+            .iter()
+            .flat_map(|group| &group.servers)
+            .any(|server| !staying.contains(server))
+    }
+
+    /// Has this server hand the leadership of a consumer's own group to `to`.
+    pub(super) fn yield_consumer(&self, group: u64, consumer: u32, to: ServerId) {
+        if let Some(replica) = self.held.get(group) {
+            replica
+                .stream
+                .call(move |task| _ = task.group.yield_group(consumer, to));
+        }
     }
 
     /// The voters in the group of a stream that is led from here.

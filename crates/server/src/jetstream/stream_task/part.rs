@@ -340,6 +340,7 @@ impl StreamTask {
 
     /// Leaves the raft group.
     pub(in crate::jetstream) fn leave(&mut self) {
+        self.leave_groups();
         if let Log::Member(part) = &mut self.log {
             (part.registered, part.stays) = (None, true);
         }

@@ -23,14 +23,28 @@ pub(in crate::jetstream) enum ServedBy {
     Nobody,
 }
 
+/// A consumer as its stream's leader knows it.
+#[derive(Debug)]
+pub(in crate::jetstream) struct Placed {
+    pub(in crate::jetstream) id: u32,
+    pub(in crate::jetstream) config: ConsumerConfig,
+    pub(in crate::jetstream) served_by: ServedBy,
+    /// Members of its own group, if it has one.
+    pub(in crate::jetstream) own_servers: Option<Vec<ServerId>>,
+}
+
 impl StreamTask {
     /// The server that serves a consumer.
     pub(in crate::jetstream) fn served_by(&mut self, id: u32) -> ServedBy {
+        let of_group = self.group.consumer_group(id).map(|group| group.leader);
         let consumers = self.group.consumers();
-        match consumers.served_by(id) {
-            None => ServedBy::Here(consumers.served_since(id)),
-            Some(0) => ServedBy::Nobody,
-            Some(server) => ServedBy::Server(server),
+        let Some(server) = consumers.served_by(id) else {
+            return ServedBy::Here(consumers.served_since(id));
+        };
+        let is_me = |server| matches!(&self.log, Log::Member(part) if part.network.me() == server);
+        match of_group.unwrap_or(server) {
+            server if server == 0 || is_me(server) => ServedBy::Nobody,
+            server => ServedBy::Server(server),
         }
     }
 
@@ -108,18 +122,27 @@ impl StreamTask {
         }
     }
 
-    /// Hands the consumer `name` to `server`.
-    pub(in crate::jetstream) fn hand_over(&mut self, name: &str, server: ServerId) {
-        if let Some(id) = self.group.consumers().lookup(name) {
-            self.group.hand_over(id, server, clock::now(), &mut self.wire);
+    /// Hands the consumer `name` to `server`. Returns `false` if it has a group of its own that another server leads.
+    pub(in crate::jetstream) fn hand_over(&mut self, name: &str, server: ServerId) -> bool {
+        let Some(id) = self.group.consumers().lookup(name) else {
+            return true;
+        };
+        if self.group.consumer_group(id).is_some() {
+            return self.group.yield_group(id, server);
         }
+        self.group.hand_over(id, server, clock::now(), &mut self.wire);
+        true
     }
 
-    /// Configuration of a consumer, and the server that serves it.
-    pub(in crate::jetstream) fn config_of(&mut self, name: &str) -> Option<(ConsumerConfig, ServedBy)> {
+    /// Configuration and servers of a consumer.
+    pub(in crate::jetstream) fn placement_of(&mut self, name: &str) -> Option<Placed> {
         let id = self.group.consumers().lookup(name)?;
-        let config = self.group.consumers().config(id)?.clone();
-        Some((config, self.served_by(id)))
+        Some(Placed {
+            id,
+            config: self.group.consumers().config(id)?.clone(),
+            served_by: self.served_by(id),
+            own_servers: self.group.consumer_group(id).map(|group| group.servers.clone()),
+        })
     }
 
     /// Stops serving consumers while another server leads the stream.

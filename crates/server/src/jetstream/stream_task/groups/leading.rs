@@ -1,0 +1,130 @@
+//! The part of a stream's leader in its consumers' groups: tells the state machine which servers there are, announces lost
+//! quorums, and holds requests that need a consumer's exact state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use natterjack_jetstream::{GroupServers, Grouped, Now};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_raft::member::ServerId;
+
+use super::{Cluster, StreamTask};
+use crate::clock;
+use crate::jetstream::inbox::Call;
+use crate::jetstream::meta::{Stranded, consumer_quorum_lost};
+
+/// Longest wait of a request for the end of a group, nanoseconds; its client has given up by then.
+const PARKED_NS: u64 = 10_000_000_000;
+/// Most requests that wait; further ones get no answer.
+const PARKED_MAX: usize = 256;
+
+/// A request that waits for the end of a consumer's group.
+struct Parked {
+    consumer: u32,
+    until_ns: u64,
+    call: Call,
+}
+
+/// State that only counts while this server leads the stream.
+#[derive(Default)]
+pub(super) struct Leading {
+    /// Whether a consumer lacked its group after the last plan.
+    lacked: bool,
+    parked: Vec<Parked>,
+    /// Groups without a quorum, by token.
+    stranded: BTreeMap<u32, Stranded>,
+}
+
+impl StreamTask {
+    /// Whether a consumer has begun to need a group since the last call.
+    pub(super) fn take_wish_to_plan(&mut self) -> bool {
+        let lacks = self.group.may_lack_groups();
+        !std::mem::replace(&mut self.groups.leading.lacked, lacks) && lacks
+    }
+
+    /// Founds and ends groups, if this server leads the stream.
+    pub(super) fn plan_groups(&mut self, cluster: &Cluster, now: Now) {
+        let Some(meta) = cluster.meta().filter(|_| !self.follows) else {
+            self.groups.leading = Leading::default();
+            return;
+        };
+        let Some(assigned) = meta.read(|registry| registry.group(cluster.stream).cloned()) else {
+            return;
+        };
+        let staying = meta.group_servers(&assigned);
+        let mut ready = cluster.peers.all();
+        ready.retain(|peer| staying.contains(&peer.id));
+        // A server that was never heard may run an earlier version.
+        let is_known = ready.len() == staying.len() && ready.iter().all(|peer| peer.level > 0);
+        let is_settled = is_known && self.stream.replicas().members.are_voting(&staying);
+        ready.retain(|peer| is_settled && peer.is_online && !peer.cannot_write);
+        let servers = GroupServers {
+            staying: &staying,
+            ready: &ready.iter().map(|peer| peer.id).collect(),
+        };
+        self.group.plan_groups(servers, now, &mut self.wire);
+        self.groups.leading.lacked = self.group.may_lack_groups();
+        let there = cluster.peers.there();
+        let mut before = std::mem::take(&mut self.groups.leading.stranded);
+        for Grouped { name, group, .. } in self.group.consumer_groups() {
+            if refusal(&group.servers, &there).is_none() {
+                continue;
+            }
+            let time = Instant::now();
+            let mut stranded = before.remove(&group.token).unwrap_or_else(|| Stranded::new(time));
+            if stranded.take_due(time) {
+                consumer_quorum_lost(meta, &mut self.wire, &self.stream, name);
+            }
+            self.groups.leading.stranded.insert(group.token, stranded);
+        }
+    }
+
+    /// Error for requests about a consumer whose own group has no quorum.
+    pub(in crate::jetstream) fn refusal_of_group(&self, id: u32) -> Option<ApiError> {
+        let group = self.group.consumer_group(id)?;
+        refusal(&group.servers, &self.cluster()?.peers.there())
+    }
+
+    /// Runs `call` once the stream has the exact state of consumer `id`. Its own group ends for that, and is founded again
+    /// afterwards.
+    pub(in crate::jetstream) fn without_group(
+        &mut self,
+        id: u32,
+        call: impl FnOnce(&mut Self) + Send + 'static,
+    ) {
+        if self.group.consumer_group(id).is_none() {
+            return call(self);
+        }
+        if self.groups.leading.parked.len() < PARKED_MAX {
+            self.group.close_group(id, 0);
+            self.groups.leading.parked.push(Parked {
+                consumer: id,
+                until_ns: clock::mono() + PARKED_NS,
+                call: Box::new(call),
+            });
+        }
+    }
+
+    /// Runs the requests whose groups have ended.
+    pub(super) fn run_parked(&mut self, now: Now) {
+        for parked in std::mem::take(&mut self.groups.leading.parked) {
+            if self.follows || parked.until_ns <= now.mono_ns {
+                continue;
+            }
+            if self.group.consumer_group(parked.consumer).is_some() {
+                self.groups.leading.parked.push(parked);
+            } else {
+                (parked.call)(self);
+            }
+        }
+    }
+}
+
+/// nats-server's error for a consumer on `servers`, unless a quorum of them is `there`.
+fn refusal(servers: &[ServerId], there: &BTreeSet<ServerId>) -> Option<ApiError> {
+    match servers.iter().filter(|server| there.contains(server)).count() {
+        0 => Some(errors::CONSUMER_OFFLINE),
+        online if online * 2 <= servers.len() => Some(errors::CLUSTER_NOT_AVAIL),
+        _ => None,
+    }
+}

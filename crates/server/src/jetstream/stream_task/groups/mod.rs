@@ -1,0 +1,253 @@
+//! Drives the raft groups that consumers of a replicated stream have of their own: keeps a member for each group of this
+//! server, and carries out what the stream's state machine decides about them.
+
+mod leading;
+mod members;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use natterjack_jetstream::{GroupAct, GroupEvent, GroupKey, Now};
+use natterjack_raft::Member;
+use natterjack_raft::member::{Flight, ServerId};
+use natterjack_store::{EntryBody, LogIndex};
+
+use super::{Log, StreamTask};
+use crate::jetstream::meta::{self, MetaGroup};
+use crate::jetstream::{JetStream, group_logs};
+use crate::peers::{Peers, Topic};
+use leading::Leading;
+use members::Local;
+
+/// Interval of looks at all groups of a stream, nanoseconds.
+const TICK_NS: u64 = 250_000_000;
+
+/// A consumer's group as other tasks see it.
+#[derive(Debug, Clone)]
+pub(crate) struct ShownGroup {
+    pub(in crate::jetstream) key: GroupKey,
+    /// Name of the consumer.
+    pub(crate) consumer: String,
+    /// Whether the consumer asks to be kept in memory.
+    pub(crate) is_in_memory: bool,
+    pub(crate) servers: Vec<ServerId>,
+    /// This server's member, if it has one.
+    pub(crate) member: Option<Arc<Member>>,
+}
+
+/// Stages of the driver.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    /// Logs of groups that ended before the start are still to be removed.
+    #[default]
+    Unswept,
+    Running,
+    /// The server stops, gives the replica up, or has no cluster.
+    Left,
+}
+
+/// State of the driver.
+#[derive(Default)]
+pub(super) struct Groups {
+    locals: BTreeMap<GroupKey, Local>,
+    /// Last entry of the stream's log when its task began, until that is applied. The state before it may lack groups that
+    /// exist, and name some that have ended.
+    awaited: Option<LogIndex>,
+    /// Whether the stream's replica had lost data when its task began: logs of groups may be lost with it.
+    may_have_lost: bool,
+    /// Whether the members have to be compared with the groups.
+    is_stale: bool,
+    stage: Stage,
+    tick_at: Option<u64>,
+    leading: Leading,
+}
+
+impl Groups {
+    pub(super) fn new(log: &Log) -> Self {
+        let Log::Member(part) = log else {
+            return Self::default();
+        };
+        Self {
+            awaited: part.last_known(),
+            may_have_lost: part.member.doubts(),
+            is_stale: true,
+            ..Self::default()
+        }
+    }
+}
+
+/// Surroundings of a stream in a cluster.
+#[derive(Clone)]
+struct Cluster {
+    jetstream: Arc<JetStream>,
+    peers: Arc<Peers>,
+    /// Number of the stream's group.
+    stream: u64,
+}
+
+impl Cluster {
+    const fn number(&self, key: GroupKey) -> u64 {
+        group_logs::number(self.stream, key.token)
+    }
+
+    fn meta(&self) -> Option<&Arc<MetaGroup>> {
+        self.jetstream.group()
+    }
+}
+
+impl StreamTask {
+    fn cluster(&self) -> Option<Cluster> {
+        let Log::Member(part) = &self.log else { return None };
+        let jetstream = Arc::clone(&part.account.upgrade()?.jetstream);
+        Some(Cluster {
+            peers: Arc::clone(jetstream.host.peers()?),
+            stream: part.network.group()?,
+            jetstream,
+        })
+    }
+
+    /// When the groups need the next round, monotonic.
+    pub(super) fn groups_deadline_ns(&self) -> Option<u64> {
+        let tick = self.groups.tick_at?;
+        Some(
+            self.group
+                .groups_deadline_ns()
+                .map_or(tick, |changes| changes.min(tick)),
+        )
+    }
+
+    /// Starts and stops members, and founds and ends groups. Comes before consumers deliver in a round.
+    pub(super) fn tend_groups(&mut self, now: Now) {
+        self.groups.is_stale |= self.group.take_group_news();
+        let is_tick = self.groups.tick_at.is_some_and(|at| at <= now.mono_ns);
+        let plans = self.take_wish_to_plan() || is_tick;
+        let sweeps = self.groups.stage == Stage::Unswept && self.may_sweep();
+        if !plans && !sweeps && !self.groups.is_stale {
+            return self.run_groups(now);
+        }
+        let Some(cluster) = self.cluster().filter(|_| self.groups.stage != Stage::Left) else {
+            return self.leave_groups();
+        };
+        if self.has_reached_start() && std::mem::take(&mut self.groups.is_stale) {
+            self.match_members(&cluster);
+        }
+        if sweeps {
+            self.sweep_logs(&cluster);
+        }
+        self.run_parked(now);
+        if plans {
+            self.plan_groups(&cluster, now);
+        }
+        if is_tick {
+            self.group.tick_groups();
+            self.look_after_members(&cluster, now);
+        }
+        let leads_some = !self.follows && self.group.consumer_groups().next().is_some();
+        let has_work = leads_some || !self.groups.locals.is_empty() || self.group.may_lack_groups();
+        let next = self.groups.tick_at.filter(|_| !is_tick);
+        self.groups.tick_at = has_work.then(|| next.unwrap_or(now.mono_ns + TICK_NS));
+        self.run_groups(now);
+    }
+
+    /// Whether the stream has applied what its log had at the start, or has lost that to another leader.
+    fn has_reached_start(&mut self) -> bool {
+        let Log::Member(part) = &self.log else { return true };
+        let is_reached = |end: &mut LogIndex| Some(part.applied) >= part.last_known().min(Some(*end));
+        self.groups.awaited.take_if(is_reached);
+        self.groups.awaited.is_none() && part.copied.is_none()
+    }
+
+    /// Whether the stream knows of every group that has a log here.
+    fn may_sweep(&mut self) -> bool {
+        self.has_reached_start() && !self.stream.doubts()
+    }
+
+    fn sweep_logs(&mut self, cluster: &Cluster) {
+        self.groups.stage = Stage::Running;
+        let mut ended = cluster.jetstream.group_logs(cluster.stream);
+        ended.retain(|number| {
+            !self
+                .groups
+                .locals
+                .keys()
+                .any(|key| cluster.number(*key) == *number)
+        });
+        for number in ended {
+            let jetstream = Arc::clone(&cluster.jetstream);
+            tokio::spawn(async move { jetstream.remove_group_log(number).await });
+        }
+    }
+
+    /// Carries out the work of the groups.
+    pub(super) fn run_groups(&mut self, now: Now) {
+        let Log::Member(part) = &self.log else { return };
+        if self.groups.tick_at.is_none() {
+            return;
+        }
+        let may_serve = part.copied.is_none() && part.network.can_write();
+        for act in self.group.run_groups(may_serve, now, &mut self.wire) {
+            match act {
+                GroupAct::Propose {
+                    key,
+                    term,
+                    flight,
+                    entry,
+                } => {
+                    if let Some(member) = self.groups.member(key) {
+                        member.propose(term, EntryBody::Command(entry), Flight(flight));
+                    }
+                }
+                GroupAct::Report(summary) => self.send_summary(&summary),
+                GroupAct::Transfer { key, to } => self.transfer_group(key, to),
+                _ => {}
+            }
+        }
+    }
+
+    fn send_summary(&mut self, summary: &[u8]) {
+        if !self.follows {
+            return self.group.on_summary(summary);
+        }
+        if let (Some(cluster), Some(leader)) = (self.cluster(), self.stream.replicas().leader) {
+            meta::report(&cluster.peers, Topic::Summary, cluster.stream, leader, summary);
+        }
+    }
+
+    /// Hands the leadership of a group to `to`, or to any member that is able to serve if that is 0.
+    fn transfer_group(&mut self, key: GroupKey, to: ServerId) {
+        let (Some(cluster), Some(member)) = (self.cluster(), self.groups.member(key).cloned()) else {
+            return self.group.resume_group(key);
+        };
+        let stream = Arc::clone(&self.stream);
+        tokio::spawn(async move {
+            // The member leads on after a failure.
+            if to != 0 {
+                let _failed = member.transfer(to).await;
+            } else if let Some(meta) = cluster.meta() {
+                let _failed = meta.hand_over(&member, None).await;
+            }
+            stream.call(move |task| task.group.resume_group(key));
+        });
+    }
+
+    /// Publishes the groups for other tasks.
+    fn show_groups(&self) {
+        let groups = self.group.consumer_groups().map(|grouped| ShownGroup {
+            key: grouped.key,
+            consumer: grouped.name.to_owned(),
+            is_in_memory: grouped.config.mem_storage,
+            servers: grouped.group.servers.clone(),
+            member: self.groups.member(grouped.key).cloned(),
+        });
+        *self.stream.groups.lock() = groups.collect();
+    }
+
+    /// Takes this server out of all groups. The caller stops [their members](ShownGroup::member).
+    pub(super) fn leave_groups(&mut self) {
+        (self.groups.stage, self.groups.is_stale, self.groups.tick_at) = (Stage::Left, false, None);
+        for key in std::mem::take(&mut self.groups.locals).into_keys() {
+            self.group
+                .on_group_event(key, GroupEvent::Deposed, &mut self.wire);
+        }
+    }
+}

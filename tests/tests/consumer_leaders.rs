@@ -307,6 +307,30 @@ fn requests_find_the_server_that_serves() -> Outcome {
     })
 }
 
+#[test]
+fn a_follower_answers_with_what_the_leader_has_acknowledged() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let (client, jetstream) = (servers[0].client().await?, servers[0].jetstream().await?);
+        let limits = stream(&servers[0], RetentionPolicy::Limits).await?;
+        create_consumer(&limits, durable("c")).await?;
+        let [first, _] = followers(&client).await?;
+        hand_over(&client, "c", &first).await?;
+        // A follower that stalls answers late with what it has, so most answers have to be current.
+        let mut current = [0; 2];
+        for n in 1..=20 {
+            let config = json!({"durable_name": "c", "ack_policy": "explicit", "description": n.to_string()});
+            let update = json!({"stream_name": "S", "config": config}).to_string();
+            let updated = api(&client, "CONSUMER.CREATE.S.c", &update).await?;
+            current[0] += u64::from(updated["config"]["description"] == config["description"]);
+            fill(&jetstream, "S", n..=n).await?;
+            current[1] += u64::from(api(&client, "CONSUMER.INFO.S.c", "").await?["num_pending"] == n);
+        }
+        assert!(current.iter().all(|count| *count >= 15), "{current:?} of 20");
+        Ok(())
+    })
+}
+
 /// The only stream as `/jsz` of `server` has it; null until that server has made its replica.
 async fn seen(server: &Server) -> Outcome<Value> {
     let page = server.page("/jsz?accounts=1&consumers=1&raft=1").await?;

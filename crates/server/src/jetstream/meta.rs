@@ -43,7 +43,7 @@ pub(crate) use comparing::Content;
 pub(crate) use group::MetaGroup;
 pub(crate) use infos::{consumer_group_name, replicas};
 pub(super) use infos::{consumer_servers, copies};
-pub(crate) use questions::{Changed, Question, Uses};
+pub(crate) use questions::{Changed, ConsumerRequest, Question, Uses};
 pub(super) use quorum::Stranded;
 pub(super) use serving::report;
 

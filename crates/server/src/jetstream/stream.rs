@@ -12,7 +12,7 @@ use natterjack_jsapi::consumer::ConsumerInfo;
 use natterjack_jsapi::stream::{SourceInfo, StreamConfig, StreamState};
 use natterjack_raft::Member;
 use natterjack_raft::member::Lack;
-use natterjack_store::GroupId;
+use natterjack_store::{GroupId, LogIndex};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, oneshot};
 
@@ -174,6 +174,21 @@ impl Stream {
         let (sender, receiver) = oneshot::channel();
         self.read(move |task| {
             let _gone = sender.send(read(task));
+        });
+        receiver.await.ok()
+    }
+
+    /// The same once a follower has applied `entry`, or has waited for it as long as for a direct get.
+    pub(super) async fn ask_after<T: Send + 'static>(
+        &self,
+        entry: LogIndex,
+        read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.call(move |task| {
+            task.read_after(Some(entry), move |task| {
+                let _gone = sender.send(read(task));
+            });
         });
         receiver.await.ok()
     }

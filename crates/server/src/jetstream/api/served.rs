@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{Asked, Request, audit};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{MetaGroup, Question};
+use crate::jetstream::meta::{ConsumerRequest, MetaGroup, Question};
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
 
 /// Longest wait for another server's answer.
@@ -86,15 +86,17 @@ impl Asked {
         let (Some(group), Some(number)) = (group, task.group_number()) else {
             return Some(self);
         };
+        let applied = task.group.applied().0;
         let consumers = task.group.consumers();
-        let question = Question::Consumer {
+        let question = Question::Consumer(ConsumerRequest {
             group: number,
+            applied,
             consumer: consumers.get(id).map(|c| c.name().to_owned()).unwrap_or_default(),
             request: (
                 self.request.rest.clone(),
                 String::from_utf8_lossy(&self.request.body).into_owned(),
             ),
-        };
+        });
         let stream = Arc::clone(&task.stream);
         tokio::spawn(async move {
             let answer = timeout(PATIENCE, group.ask::<Option<String>>(server, &question)).await;
@@ -173,9 +175,17 @@ impl Asked {
         let Some(number) = task.group_number() else {
             return;
         };
+        let applied = task.group.applied().0;
         tokio::spawn(async move {
             let asked = elsewhere.into_iter().map(|(server, names)| {
-                let (group, question) = (&group, Question::Consumers { group: number, names });
+                let (group, question) = (
+                    &group,
+                    Question::Consumers {
+                        group: number,
+                        names,
+                        applied,
+                    },
+                );
                 async move {
                     let infos = group.ask::<Vec<(String, String)>>(server, &question);
                     timeout(PATIENCE, infos).await.ok().flatten().unwrap_or_default()

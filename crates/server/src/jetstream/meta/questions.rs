@@ -126,14 +126,7 @@ pub(crate) enum Question {
         account: String,
     },
     /// Answers a request on a consumer that it serves for the leader of the stream: `Option<String>`.
-    Consumer {
-        /// The group of the stream.
-        group: u64,
-        /// Its name.
-        consumer: String,
-        /// The request: its subject behind the prefix, and its body.
-        request: (String, String),
-    },
+    Consumer(ConsumerRequest),
     /// Has it hand a consumer's own group over, if it leads that: `()`.
     Yield {
         /// The group of the stream.
@@ -168,6 +161,9 @@ pub(crate) enum Question {
         group: u64,
         /// Their names.
         names: Vec<String>,
+        /// As in a [`ConsumerRequest`].
+        #[serde(default)]
+        applied: u64,
     },
     /// Names of the consumers of streams that it leads, as far as they have changed: `News`.
     ConsumerNames {
@@ -197,6 +193,20 @@ pub(crate) enum Question {
     Accounts,
     /// Tells it that it was removed from the cluster: `()`.
     Removed,
+}
+
+/// A request about a consumer that its stream's leader passes on.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ConsumerRequest {
+    /// The group of the stream.
+    pub(crate) group: u64,
+    /// Its name.
+    pub(crate) consumer: String,
+    /// The request: its subject behind the prefix, and its body.
+    pub(crate) request: (String, String),
+    /// Last entry that the stream's leader has applied, which the answer has to include.
+    #[serde(default)]
+    pub(crate) applied: u64,
 }
 
 /// A request that a stream's leader answers with the stream's info.
@@ -367,12 +377,12 @@ impl MetaGroup {
                 let uses = jetstream.account(&account).map(|account| self.uses(&account));
                 to_vec(&uses.unwrap_or_default())
             }
-            Question::Consumer {
+            Question::Consumer(asked) => to_vec(&self.answer_on_consumer(asked).await),
+            Question::Consumers {
                 group,
-                consumer,
-                request: (rest, body),
-            } => to_vec(&self.answer_on_consumer(group, consumer, rest, body).await),
-            Question::Consumers { group, names } => to_vec(&self.consumers_here(group, names).await),
+                names,
+                applied,
+            } => to_vec(&self.consumers_here(group, names, applied).await),
             Question::Yield { group, consumer, to } => to_vec(&self.yield_consumer(group, consumer, to)),
             Question::Doom { group, consumer } => {
                 to_vec(&self.commit_doom(&Entry::Doom { group, consumer }).await)

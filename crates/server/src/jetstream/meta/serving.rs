@@ -8,11 +8,13 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::ServerId;
+use natterjack_store::LogIndex;
 
 use super::super::api;
 use super::super::stream_task::StreamTask;
 use super::group::MetaGroup;
 use super::held::Replica;
+use super::questions::ConsumerRequest;
 use crate::peers::{Ask, LEVEL_CONSUMERS, Peer, Peers, Topic};
 
 /// Sends `report` to the leader of the stream of `group`, if that is known. An unanswered report is sent again.
@@ -57,17 +59,19 @@ impl MetaGroup {
         self.peers.answering(topic, Box::new(handler));
     }
 
-    /// Answers a request, given as the rest of its subject and its body, on a consumer that is served here.
-    pub(super) async fn answer_on_consumer(
-        &self,
-        group: u64,
-        consumer: String,
-        rest: String,
-        body: String,
-    ) -> Option<String> {
+    /// Answers a request on a consumer that is served here.
+    pub(super) async fn answer_on_consumer(&self, asked: ConsumerRequest) -> Option<String> {
+        let ConsumerRequest {
+            group,
+            consumer,
+            request: (rest, body),
+            applied,
+        } = asked;
         let Replica { stream, account, .. } = self.held.get(group)?;
         let body = body.into_bytes();
-        let told = stream.ask(move |task| api::answer_served(task, &account, &consumer, rest, body));
+        let told = stream.ask_after(LogIndex(applied), move |task| {
+            api::answer_served(task, &account, &consumer, rest, body)
+        });
         told.await.flatten()
     }
 
@@ -108,12 +112,17 @@ impl MetaGroup {
     }
 
     /// Names of consumers that are served here, of those in `names`, with all about them.
-    pub(super) async fn consumers_here(&self, group: u64, names: Vec<String>) -> Vec<(String, String)> {
+    pub(super) async fn consumers_here(
+        &self,
+        group: u64,
+        names: Vec<String>,
+        applied: u64,
+    ) -> Vec<(String, String)> {
         let Some(replica) = self.held.get(group) else {
             return Vec::new();
         };
         let account = Arc::clone(&replica.account);
-        let infos = replica.stream.ask(move |task| {
+        let infos = replica.stream.ask_after(LogIndex(applied), move |task| {
             let meta = account.jetstream.group().cloned();
             meta.map(|meta| api::infos_served(task, &meta, &names))
         });

@@ -34,8 +34,21 @@ impl HeldGets {
 impl StreamTask {
     /// Runs the direct get `read` once this replica has what the client may know of.
     pub(in crate::jetstream) fn read_current(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
+        let last = match &self.log {
+            Log::Member(part) if self.follows => part.last_known(),
+            _ => None,
+        };
+        self.read_after(last, read);
+    }
+
+    /// Runs `read` once this replica has applied `entry`, if it follows.
+    pub(in crate::jetstream) fn read_after(
+        &mut self,
+        entry: Option<LogIndex>,
+        read: impl FnOnce(&mut Self) + Send + 'static,
+    ) {
         let awaited = match &self.log {
-            Log::Member(part) if self.follows => part.last_known().filter(|last| *last > part.applied),
+            Log::Member(part) if self.follows => entry.filter(|entry| *entry > part.applied),
             _ => None,
         };
         match awaited {

@@ -29,6 +29,18 @@ async fn open(path: &Path) -> Outcome<Server> {
     Ok(server)
 }
 
+/// Starts three servers on the stores in `folder`.
+async fn open_cluster(folder: &Path) -> Outcome<Vec<Server>> {
+    let mut servers = cluster(3, "").await?;
+    for (n, server) in (1..).zip(&mut servers) {
+        replace_store(server, &folder.join(format!("n{n}.tar.xz"))).await?;
+    }
+    for server in &mut servers {
+        server.restart().await?;
+    }
+    Ok(servers)
+}
+
 /// Stops `server`, and gives it the store in the archive `path`.
 async fn replace_store(server: &mut Server, path: &Path) -> Outcome {
     assert!(server.terminate().await?.success());
@@ -140,13 +152,7 @@ async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
         return Ok(());
     }
     let folder = stores().join("24313e4");
-    let mut servers = cluster(3, "").await?;
-    for (n, server) in (1..).zip(&mut servers) {
-        replace_store(server, &folder.join(format!("n{n}.tar.xz"))).await?;
-    }
-    for server in &mut servers {
-        server.restart().await?;
-    }
+    let servers = open_cluster(&folder).await?;
     let expected = folder.join("cluster.json");
     let content: Value = serde_json::from_slice(&std::fs::read(&expected)?)?;
     let client = servers[0].client().await?;
@@ -160,6 +166,37 @@ async fn stores_of_a_killed_cluster_open_whole() -> Outcome {
         .await?;
     }
     check_all(&servers[0], &expected).await
+}
+
+#[tokio::test]
+async fn stored_groups_and_deletions_of_consumers_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let servers = open_cluster(&stores().join("715fdf5")).await?;
+    let client = servers[0].client().await?;
+    let answer = async |call: &str, pointer: &str| {
+        eventually(call, LED, || async {
+            let answer = within("an answer", ANSWERED, api(&client, call, "")).await;
+            Ok(answer.ok().filter(|answer| answer.pointer(pointer).is_some()))
+        })
+        .await
+    };
+    let own = answer("CONSUMER.INFO.S.own", "/cluster/leader").await?;
+    assert_eq!(
+        (&own["ack_floor"]["stream_seq"], &own["num_pending"]),
+        (&json!(30), &json!(150))
+    );
+    eventually("the deletion", LED, || async {
+        let info = answer("STREAM.INFO.O", "/state").await?;
+        Ok((info["state"]["consumer_count"] == 1).then_some(()))
+    })
+    .await?;
+    assert_eq!(
+        answer("CONSUMER.NAMES.O", "/consumers").await?["consumers"],
+        json!(["kept"])
+    );
+    Ok(())
 }
 
 #[tokio::test]

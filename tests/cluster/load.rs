@@ -1,6 +1,7 @@
 //! Clients that publish and consume during faults, and record every answer.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -296,8 +297,15 @@ impl Load {
             let missing = all.filter(|seq| !told.delivered.contains_key(seq));
             missing.copied().collect::<Vec<u64>>()
         };
+        // A look at all messages for each probe would keep the consumer from the lock.
+        let awaited = RefCell::new(VecDeque::from(missing()));
         let finished = natterjack_tests::eventually("the consumer has all messages", limit, || async {
-            Ok(missing().is_empty().then_some(()))
+            let (told, mut awaited) = (lock(&self.told), awaited.borrow_mut());
+            while awaited
+                .pop_front_if(|seq| told.delivered.contains_key(seq))
+                .is_some()
+            {}
+            Ok(awaited.is_empty().then_some(()))
         })
         .await;
         self.consumed.send_replace(true);

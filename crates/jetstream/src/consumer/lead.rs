@@ -11,6 +11,9 @@ use super::{Consumers, Created, OWN_GROUP, State};
 use crate::clock::Now;
 use crate::effect::{Effects, Silent};
 
+/// Status for clients of a consumer that goes to another server.
+pub(crate) const MOVED: &str = "409 Leadership Change";
+
 /// The server that serves a consumer, as the log has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Lead {
@@ -102,7 +105,7 @@ impl Consumers {
         let Some(consumer) = self.get_mut(id).filter(|c| c.state.lead.server != OWN_GROUP) else {
             return;
         };
-        consumer.end_all("409 Leadership Change", true, fx);
+        consumer.end_all(MOVED, true, fx);
         let epoch = consumer.state.lead.epoch + 1;
         consumer.change(Change::Lead { server, epoch });
         consumer.urgent = true;

@@ -35,7 +35,7 @@ pub(crate) use delta::{reset as reset_change, reset_in};
 pub use explain::Reason;
 pub use grouped::{ConsumerGroup, FOUNDED};
 pub(crate) use grouped::{GroupChange, OWN_GROUP, Progress, Step, Summary, own_replicas};
-pub(crate) use lead::{ConsumerReport, Lead};
+pub(crate) use lead::{ConsumerReport, Lead, MOVED};
 pub(crate) use machine::filter_set;
 pub use machine::{Consumer, Names};
 pub(crate) use start::starting_point;

@@ -140,8 +140,9 @@ impl Consumers {
 
     /// Takes the changes, by consumer.
     pub fn take_changes(&mut self) -> Vec<(u32, Vec<u8>)> {
-        let taken = self.take_changes_of(|_| true).into_iter();
+        let dirty = std::mem::take(&mut self.dirty);
         self.changed_bytes = 0;
+        let taken = dirty.into_iter().filter_map(|id| self.take_changes_at(id));
         taken.map(|taken| (taken.id, taken.changes)).collect()
     }
 

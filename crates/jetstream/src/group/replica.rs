@@ -12,7 +12,7 @@ use super::served::{self, Served};
 use super::{Outcome, StreamGroup, Ticket, Waits};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::{Applied, Consumers, own_replicas};
+use crate::consumer::{Applied, Consumers, MOVED, own_replicas};
 use crate::effect::Effects;
 
 /// State that only a replica has.
@@ -128,7 +128,7 @@ impl StreamGroup {
         replica.leads = false;
         replica.groups.drop_plans();
         replica.changes_again.clear();
-        self.consumers.end_requests("409 Leadership Change", fx);
+        self.consumers.end_requests(MOVED, fx);
         self.consumers = served::none(self.names.clone(), replica.served.me);
         let mut waits: Vec<Waits> = vec![std::mem::take(&mut self.open)];
         waits.extend(self.in_flight.drain(..).map(|(_, _, waits)| waits));
@@ -207,7 +207,7 @@ impl StreamGroup {
             return true;
         }
         match command {
-            Command::Consumers { .. } => self.settle_served("409 Leadership Change", now, fx),
+            Command::Consumers { .. } => self.settle_served(MOVED, now, fx),
             Command::ConsumerDelete { .. } => self.settle_served("409 Consumer Deleted", now, fx),
             _ => self.administer_served(command, now),
         }

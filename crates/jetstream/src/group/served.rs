@@ -13,7 +13,7 @@ use super::StreamGroup;
 use super::log::REPLICA_CHANGES_DELAY_NS;
 use crate::clock::Now;
 use crate::command::{Command, put_ranges, take_ranges};
-use crate::consumer::{ConsumerReport, Consumers, put, put_bytes, take, take_bytes};
+use crate::consumer::{ConsumerReport, Consumers, MOVED, put, put_bytes, take, take_bytes};
 use crate::effect::Effects;
 
 /// Delay before an unlogged report is repeated, nanoseconds.
@@ -155,7 +155,7 @@ impl StreamGroup {
         let served = std::mem::take(&mut replica.served.epochs);
         replica.served.clear();
         for id in served.into_keys() {
-            self.consumers.cease(id, "409 Leadership Change", fx);
+            self.consumers.cease(id, MOVED, fx);
         }
     }
 

@@ -161,9 +161,10 @@ where
             // It says what news held back before it say.
             Some(request) => {
                 let is_spare = self.may_wait(&request);
-                let wait = match () {
-                    () if request.entries.is_empty() => Some(NEWS_WAIT),
-                    () => is_spare.then_some(SPARE_WAIT),
+                let wait = if request.entries.is_empty() {
+                    Some(NEWS_WAIT)
+                } else {
+                    is_spare.then_some(SPARE_WAIT)
                 };
                 self.next = Some(Next {
                     request,

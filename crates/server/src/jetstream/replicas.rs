@@ -105,6 +105,12 @@ impl Stream {
         of_consumers.chain(self.member()).collect()
     }
 
+    /// Status of this server's member of a consumer's `own` group; that of the stream's group without one.
+    pub(super) fn status_of(&self, own: Option<&ShownGroup>) -> Status {
+        let member = own.and_then(|own| own.member.as_ref());
+        member.map_or_else(|| self.replicas(), |member| member.status())
+    }
+
     /// The own group of the consumer `name`, if it has one.
     pub(crate) fn consumer_group(&self, name: &str) -> Option<ShownGroup> {
         self.groups

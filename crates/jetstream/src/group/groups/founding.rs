@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::StreamGroup;
 use super::super::log::started_over;
-use super::MOVED;
 use super::seat::{FOUNDER_NS, Role, Seat};
 use crate::clock::Now;
 use crate::command::Command;
-use crate::consumer::{Applied, ConsumerGroup, GroupChange, Step, own_replicas, take};
+use crate::consumer::{Applied, ConsumerGroup, GroupChange, MOVED, Step, own_replicas, take};
 use crate::effect::Effects;
 
 /// Most groups of one stream. Further consumers stay in the stream's group, since each member costs memory.

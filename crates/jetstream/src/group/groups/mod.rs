@@ -22,11 +22,8 @@ use seat::{Role, Seat};
 
 use super::StreamGroup;
 use crate::clock::Now;
-use crate::consumer::{ConsumerGroup, FOUNDED, Progress};
+use crate::consumer::{ConsumerGroup, FOUNDED, MOVED, Progress};
 use crate::effect::Effects;
-
-/// Status for clients of a consumer that goes to another server.
-const MOVED: &str = "409 Leadership Change";
 
 /// Names the group of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -115,10 +115,12 @@ impl Later {
                 )
             }
         };
-        let done = match () {
-            () if !self.request.is_empty() => Err(errors::NOT_EMPTY_REQUEST),
-            () if !is_known => Err(unknown),
-            () => self.group.doom(group, name).await,
+        let done = if !self.request.is_empty() {
+            Err(errors::NOT_EMPTY_REQUEST)
+        } else if is_known {
+            self.group.doom(group, name).await
+        } else {
+            Err(unknown)
         };
         match done {
             Ok(()) => self.succeed(),

@@ -82,15 +82,21 @@ fn replicas_of(meta: &MetaGroup, stream: &Stream) -> Vec<PeerInfo> {
     replicas(status.members.all(), None, &status, &meta.peers.all())
 }
 
-/// The servers of a consumer: those of its own group, or else of its stream.
-fn replicas_of_consumer(meta: &MetaGroup, stream: &Stream, name: &str) -> Vec<PeerInfo> {
-    let Some(own) = stream.consumer_group(name) else {
-        return replicas_of(meta, stream);
+/// Announces `news` of a consumer with its servers: those of its own group, or else of its stream.
+fn announce_consumer(meta: &MetaGroup, wire: &mut Wire, stream: &Stream, name: &str, news: News) {
+    let servers = match stream.consumer_group(name) {
+        Some(own) => {
+            let status = stream.status_of(Some(&own));
+            replicas(own.servers, None, &status, &meta.peers.all())
+        }
+        None => replicas_of(meta, stream),
     };
-    let status = own
-        .member
-        .map_or_else(|| stream.replicas(), |member| member.status());
-    replicas(own.servers, None, &status, &meta.peers.all())
+    let asset = Asset {
+        stream,
+        consumer: Some(name),
+        replicas: &servers,
+    };
+    asset.announce(meta, wire, news);
 }
 
 /// Announces that this server leads a stream from now on.
@@ -111,12 +117,7 @@ pub(super) fn stream_elected(meta: &MetaGroup, replica: &Replica) {
 pub(in crate::jetstream) fn consumer_elected(meta: &MetaGroup, wire: &mut Wire, stream: &Stream, name: &str) {
     let (owner, stream_name) = (&wire.lane.account.name, &stream.name);
     tracing::info!("JetStream cluster new consumer leader for '{owner} > {stream_name} > {name}'");
-    let asset = Asset {
-        stream,
-        consumer: Some(name),
-        replicas: &replicas_of_consumer(meta, stream, name),
-    };
-    asset.announce(meta, wire, News::Elected);
+    announce_consumer(meta, wire, stream, name, News::Elected);
 }
 
 /// Announces that a consumer of `stream` has no quorum.
@@ -128,12 +129,7 @@ pub(in crate::jetstream) fn consumer_quorum_lost(
 ) {
     let (owner, stream_name) = (&wire.lane.account.name, &stream.name);
     tracing::warn!("JetStream cluster consumer '{owner} > {stream_name} > {name}' has NO quorum, stalled.");
-    let asset = Asset {
-        stream,
-        consumer: Some(name),
-        replicas: &replicas_of_consumer(meta, stream, name),
-    };
-    asset.announce(meta, wire, News::QuorumLost);
+    announce_consumer(meta, wire, stream, name, News::QuorumLost);
 }
 
 /// Announces that a stream and its replicated consumers have no quorum.

@@ -285,8 +285,7 @@ impl MetaGroup {
             Some(own) => own.servers.iter().copied().collect(),
             None => consumer_servers(&assigned.members, leader, copies),
         };
-        let member = own.and_then(|own| own.member);
-        let status = member.map_or_else(|| replica.stream.replicas(), |member| member.status());
+        let status = replica.stream.status_of(own.as_ref());
         self.describe(&mut info, servers, &status, leader);
         info.raft_group = consumer_group_name(group, &consumer.name, consumer.config.mem_storage, copies);
         info

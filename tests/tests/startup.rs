@@ -43,6 +43,27 @@ fn the_port_is_open_and_jetstream_ready_soon() -> Outcome {
 }
 
 #[test]
+fn the_log_names_the_commit_of_the_checkout() -> Outcome {
+    run(async {
+        let server = Server::start().await?;
+        let log = server.log()?;
+        let (_, rest) = log.split_once("Git:      [").ok_or("no commit in the log")?;
+        let (commit, _) = rest.split_once(']').ok_or("no commit in the log")?;
+        let known = |name: &str| {
+            let mut git = std::process::Command::new("git");
+            let found = git.args(["cat-file", "-e", name]).output();
+            found.is_ok_and(|output| output.status.success())
+        };
+        if known("HEAD:./Cargo.toml") {
+            assert!(known(commit), "{commit} is no commit of this repository");
+        } else {
+            assert_eq!(commit, "unknown");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_store_with_messages_is_ready_soon_as_well() -> Outcome {
     run(async {
         let mut server = Server::start().await?;

@@ -36,8 +36,8 @@ use crate::system;
 use crate::tls::{Endpoint, Throttle};
 use crate::unauthenticated::Unauthenticated;
 
-/// Commit of the nats-server whose behaviour is spoken.
-pub(crate) const GIT_COMMIT: &str = "b2fd3ef";
+/// The commit that this server was built from, or `unknown`.
+pub(crate) const GIT_COMMIT: &str = env!("NATTERJACK_COMMIT");
 /// Compiler of the nats-server whose behaviour is spoken.
 pub(crate) const GO_VERSION: &str = "go1.27.2";
 

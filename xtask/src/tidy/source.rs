@@ -119,7 +119,8 @@ fn words(path: &str, number: usize, at: &Line<'_>, findings: &mut Vec<Finding>) 
             format!("`{word}`: give a bound, or a line `// unbounded: <why>` above"),
         );
     }
-    if let Some(word) = found(PRINTS).filter(|_| !at.is_test) {
+    // A build script talks to cargo through its standard output.
+    if let Some(word) = found(PRINTS).filter(|_| !at.is_test && !path.ends_with("/build.rs")) {
         add("print", format!("`{word}`: write to a stream one was given"));
     }
     if found(&["dbg!"]).is_some() {

@@ -1,10 +1,10 @@
-//! Login: credentials against the configured directory. One decision for every kind of connection.
+//! Login: credentials against the configured directory. A server adds certificates, JWTs and callouts: see `listener.rs`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::permissions::Permissions;
-use crate::{nkey, password};
+use crate::{password, users};
 
 /// Account of users that name no other.
 pub const GLOBAL_ACCOUNT: &str = "$G";
@@ -192,33 +192,11 @@ impl Directory {
         if !self.requires_auth() {
             return Login::Admitted(self.nobody());
         }
-        if credentials.is_empty()
-            && let Some(user) = self.anonymous()
-        {
-            return admit(user, kind).into();
-        }
-        if let Some(key) = credentials.nkey
-            && !self.nkeys.is_empty()
-        {
-            let signed = |user| {
-                let signature = credentials.signature?;
-                nkey::has_signed(key, credentials.nonce, signature)
-                    .then(|| admit(user, kind))
-                    .flatten()
-            };
-            return self.nkeys.get(key).and_then(signed).into();
-        }
-        if let Some(token) = &self.token {
-            return compare(token, credentials.token, self.nobody());
-        }
-        let user = credentials.user.and_then(|name| self.users.get(name));
-        match user.and_then(|user| Some((user, admit(user, kind)?))) {
-            Some((user, identity)) => compare(&user.password, credentials.password, identity),
-            None => Login::Refused,
-        }
+        let record = users::claimed(self, &HashSet::new(), credentials);
+        record.map_or(Login::Refused, |record| record.verify(self, credentials, kind))
     }
 
-    fn nobody(&self) -> Identity {
+    pub(crate) fn nobody(&self) -> Identity {
         Identity {
             user: None,
             account: GLOBAL_ACCOUNT.into(),
@@ -234,7 +212,7 @@ impl From<Option<Identity>> for Login {
 }
 
 /// Compares a plain secret at once; leaves a hashed one to the caller.
-fn compare(configured: &str, presented: Option<&str>, identity: Identity) -> Login {
+pub(crate) fn compare(configured: &str, presented: Option<&str>, identity: Identity) -> Login {
     let presented = presented.unwrap_or_default();
     if password::is_bcrypt(configured) {
         return Login::Password(PasswordCheck {

@@ -1,14 +1,8 @@
-//! Whether a client may do something: permissions and reserved subjects in one decision, for every kind of connection.
-//! Knows nothing of limits, and nothing of requests that a client was sent and may answer.
+//! Whether a client may do something: permissions and reserved subjects in one decision. Knows nothing of limits, and nothing
+//! of requests that a client was sent and may answer.
 
-use crate::permissions::{Permissions, SubscribeVerdict};
-
-/// Subjects of servers among themselves: no client publishes to them.
-const RESERVED: [&[u8]; 3] = [b"_GR_.", b"$GR.", b"$NRG."];
-/// Reply subjects that only servers make.
-const RESERVED_REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
-/// Queue group of the servers' own subscriptions.
-const SYSTEM_QUEUE: &[u8] = b"_sys_";
+use crate::access::{Action, Party, decide};
+use crate::permissions::Permissions;
 
 /// Something a connection asks to do with a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,37 +59,16 @@ pub fn authorize(
     subject: &[u8],
     queue: Option<&[u8]>,
 ) -> Verdict {
-    let reserved = match operation {
-        Operation::Publish => begins(subject, &RESERVED),
-        Operation::Reply => begins(subject, &RESERVED_REPLIES),
-        Operation::Subscribe => queue == Some(SYSTEM_QUEUE),
-        Operation::Receive | Operation::Relay | Operation::Announce => false,
+    let by_lists = |action| user.map_or(Verdict::Allowed, |user| user.verdict(action, subject, queue));
+    let action = match operation {
+        Operation::Publish => Action::Publish,
+        Operation::Reply => Action::Reply,
+        Operation::Subscribe => Action::Subscribe,
+        Operation::Receive => Action::Deliver,
+        Operation::Relay => return by_lists(Action::Publish),
+        Operation::Announce => return by_lists(Action::Subscribe),
     };
-    if reserved {
-        return Verdict::Reserved;
-    }
-    let Some(user) = user else {
-        return Verdict::Allowed;
-    };
-    let allowed = match operation {
-        Operation::Publish | Operation::Relay => user.can_publish(subject),
-        // A client may name any reply subject: the responder needs the permission to publish there.
-        Operation::Reply => true,
-        Operation::Receive => user.can_deliver(subject, queue),
-        Operation::Subscribe | Operation::Announce => match user.can_subscribe(subject, queue) {
-            SubscribeVerdict::Filtered => return Verdict::Filtered,
-            verdict => verdict == SubscribeVerdict::Allowed,
-        },
-    };
-    if allowed {
-        Verdict::Allowed
-    } else {
-        Verdict::Denied
-    }
-}
-
-fn begins(subject: &[u8], prefixes: &[&[u8]]) -> bool {
-    matches!(subject.first(), Some(b'$' | b'_')) && prefixes.iter().any(|p| subject.starts_with(p))
+    decide(Party::Client, user, action, subject, queue)
 }
 
 #[cfg(test)]

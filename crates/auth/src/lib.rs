@@ -13,6 +13,8 @@
 //! ```
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod access;
 pub mod account;
 pub mod authenticate;
 pub mod authorize;
@@ -21,10 +23,14 @@ pub mod creds;
 #[cfg(any(fuzzing, test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod jwt;
+#[doc(hidden)]
+pub mod listener;
 pub mod nkey;
 pub mod password;
 pub mod permissions;
 pub mod proxy;
+#[doc(hidden)]
+pub mod users;
 
 pub use authenticate::{
     Credentials, Directory, GLOBAL_ACCOUNT, Identity, Login, PasswordCheck, SYSTEM_ACCOUNT, User,

@@ -1,7 +1,10 @@
 //! Permissions of users. A subject is allowed when an allow entry covers it, or there is no allow list, and no deny entry
 //! touches it.
 
-use natterjack_subject::{Filter, SubjectError, collides, is_subset};
+use natterjack_subject::{Filter, SubjectError};
+
+use crate::Verdict;
+use crate::access::{Action, Party, Request};
 
 /// Allowed and denied subjects of one direction.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -82,83 +85,30 @@ impl Permissions {
     /// Whether the literal `subject` may be published to.
     #[must_use]
     pub fn can_publish(&self, subject: &[u8]) -> bool {
-        let rules = &self.publish;
-        if has_empty_token(subject) {
-            return rules.allow.is_none();
-        }
-        let allowed = rules
-            .allow
-            .as_ref()
-            .is_none_or(|list| list.iter().any(|r| r.subject.matches(subject)));
-        allowed && !rules.deny.iter().any(|r| r.subject.matches(subject))
+        self.verdict(Action::Publish, subject, None).is_allowed()
     }
 
     /// Whether `subject` may be subscribed to, in `queue` if given.
     #[must_use]
     pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> SubscribeVerdict {
-        let rules = &self.subscribe;
-        if has_empty_token(subject) {
-            return match rules.allow {
-                Some(_) => SubscribeVerdict::Denied,
-                None => SubscribeVerdict::Allowed,
-            };
-        }
-        if let Some(allow) = &rules.allow
-            && !allowed_by(allow, subject, queue)
-        {
-            return SubscribeVerdict::Denied;
-        }
-        if denied_by(&rules.deny, subject, queue) {
-            return SubscribeVerdict::Denied;
-        }
-        let touched = rules
-            .deny
-            .iter()
-            .any(|r| concerns(r, queue) && collides(r.subject.as_bytes(), subject));
-        if touched {
-            SubscribeVerdict::Filtered
-        } else {
-            SubscribeVerdict::Allowed
+        match self.verdict(Action::Subscribe, subject, queue) {
+            Verdict::Allowed => SubscribeVerdict::Allowed,
+            Verdict::Filtered => SubscribeVerdict::Filtered,
+            Verdict::Denied | Verdict::Reserved => SubscribeVerdict::Denied,
         }
     }
 
     /// Whether a message on the literal `subject` may reach a filtered subscription in `queue`.
     #[must_use]
     pub fn can_deliver(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
-        has_empty_token(subject) || !denied_by(&self.subscribe.deny, subject, queue)
+        self.verdict(Action::Deliver, subject, queue).is_allowed()
     }
-}
 
-/// Whether `subject` has a token without characters. No entry of a list covers such a subject, as in nats-server.
-fn has_empty_token(subject: &[u8]) -> bool {
-    subject.split(|byte| *byte == b'.').any(<[u8]>::is_empty)
-}
-
-/// Whether a deny entry applies to subscriptions in `queue`.
-fn concerns(rule: &Rule, queue: Option<&[u8]>) -> bool {
-    match (&rule.queue, queue) {
-        (None, _) => true,
-        (Some(wanted), Some(queue)) => is_subset(queue, wanted.as_bytes()),
-        (Some(_), None) => false,
+    /// The verdict for a client by these lists alone, without reserved subjects.
+    pub(crate) fn verdict(&self, action: Action, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
+        let party = Party::Client;
+        Request { party, action, queue }.by_lists(self, subject)
     }
-}
-
-/// Queue entries that cover the subject decide for subscriptions in a queue group; plain entries decide otherwise.
-fn allowed_by(rules: &[Rule], subject: &[u8], queue: Option<&[u8]>) -> bool {
-    let covering = || rules.iter().filter(|r| is_subset(subject, r.subject.as_bytes()));
-    if let Some(queue) = queue
-        && covering().any(|r| r.queue.is_some())
-    {
-        return covering().any(|r| r.queue.as_ref().is_some_and(|q| is_subset(queue, q.as_bytes())));
-    }
-    covering().any(|r| r.queue.is_none())
-}
-
-/// Any entry that covers the subject denies, a queue entry only its queue groups. A plain entry is never overruled.
-fn denied_by(rules: &[Rule], subject: &[u8], queue: Option<&[u8]>) -> bool {
-    rules
-        .iter()
-        .any(|r| is_subset(subject, r.subject.as_bytes()) && concerns(r, queue))
 }
 
 #[cfg(test)]

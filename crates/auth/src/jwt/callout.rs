@@ -169,6 +169,10 @@ pub struct Approval {
     service: Service,
     /// The client's account at the time of the answer.
     home: Home,
+    /// The JWT that the service issued, to check it again when the account changes.
+    token: Box<Claims<UserClaims>>,
+    /// End of the time of day in which the client may be connected; 0 without one.
+    until_s: i64,
 }
 
 impl Approval {
@@ -177,6 +181,71 @@ impl Approval {
     pub fn stands(&self, service: &Service, home: Option<&Home>) -> bool {
         self.service == *service && home == Some(&self.home)
     }
+
+    /// Checks the issued JWT against `service` and the client's account, `home`, as they are now.
+    pub(crate) fn renewed(
+        &self,
+        service: &Service,
+        home: Option<Home>,
+        now: &Moment<'_>,
+    ) -> Result<Self, Refusal> {
+        let account = &self.identity.account;
+        let home = home.ok_or_else(|| Refusal::Account(account.clone()))?;
+        if account != service.account() && !service.may_use(account) {
+            return Err(Refusal::Issuer);
+        }
+        let rights = rights(&self.token, account, &home, now)?;
+        let own = permissions(&rights.publish, &rights.subscribe, rights.responses.as_ref());
+        let mut renewed = Self {
+            service: service.clone(),
+            home,
+            ..self.clone()
+        };
+        renewed.grant(own.map_err(Refusal::Invalid)?);
+        Ok(renewed)
+    }
+
+    /// Sets permissions and expiry from the JWT's `own` permissions and the account.
+    fn grant(&mut self, own: Option<Permissions>) {
+        let home = &self.home;
+        self.identity.permissions = own.map(Arc::new).or_else(|| home.default_permissions.clone());
+        let account_s = home.tenant.as_ref().map_or(0, |tenant| tenant.claims.expires_s);
+        let ends = [
+            (self.token.expires_s, false),
+            (self.until_s, false),
+            (account_s, true),
+        ];
+        let ends = ends.into_iter().filter(|(at_s, _)| *at_s > 0);
+        self.expires = ends
+            .map(|(at_s, of_account)| Expiry { at_s, of_account })
+            .min_by_key(|expiry| expiry.at_s);
+    }
+}
+
+/// The rights of `user` in `account`, which is `home`: its own, or those of its signing key's template.
+fn rights(
+    user: &Claims<UserClaims>,
+    account: &str,
+    home: &Home,
+    now: &Moment<'_>,
+) -> Result<UserClaims, Refusal> {
+    let Some(tenant) = &home.tenant else {
+        return Ok(user.body.clone());
+    };
+    if !tenant.has_issuer(&user.issuer) {
+        return Err(Refusal::Issuer);
+    }
+    let rights = match tenant.claims.body.signing_keys.get(&user.issuer) {
+        Some(Some(scope)) => scoped(user, tenant, scope)?,
+        _ => user.body.clone(),
+    };
+    if tenant.claims.untimely(now.unix_s).is_some() {
+        return Err(Refusal::AccountExpired(account.to_owned()));
+    }
+    if is_revoked(&tenant.claims.body.revocations, &user.subject, user.issued_s) {
+        return Err(Refusal::Revoked);
+    }
+    Ok(rights)
 }
 
 /// A request as it is sent.
@@ -280,8 +349,8 @@ impl Question {
         find: &dyn Fn(&str) -> Option<Home>,
     ) -> Result<Approval, String> {
         let account = self.service.account();
-        let token = self.open(keys, answer)?;
-        let mut user: Claims<UserClaims> = decode(&token).map_err(|error| sentence(&error.to_string()))?;
+        let token = self.open(keys, answer, now)?;
+        let user: Claims<UserClaims> = decode(&token).map_err(|error| sentence(&error.to_string()))?;
         let invalid = |refusal| match refusal {
             Refusal::Invalid(text) => format!("Error validating user JWT: {text}"),
             other => format!("Error validating user JWT: {other}"),
@@ -294,54 +363,40 @@ impl Question {
             ));
         }
         let (name, home) = self.home(&user, find)?;
-        if let Some(tenant) = &home.tenant {
-            if !tenant.has_issuer(&user.issuer) {
-                return Err(format!("User JWT issuer {:?} is not known", user.issuer));
-            }
-            if let Some(Some(scope)) = tenant.claims.body.signing_keys.get(&user.issuer) {
-                user.body = scoped(&user, tenant, scope).map_err(|refusal| refusal.to_string())?;
-            }
-            if tenant.claims.untimely(now.unix_s).is_some() {
-                return Err(Refusal::AccountExpired(name).to_string());
-            }
-            if is_revoked(&tenant.claims.body.revocations, &user.subject, user.issued_s) {
-                return Err(Refusal::Revoked.to_string());
-            }
-        }
-        if user.body.proxy_required && !client.is_proxied {
+        let body = rights(&user, &name, &home, now).map_err(|refusal| match refusal {
+            Refusal::Issuer => format!("User JWT issuer {:?} is not known", user.issuer),
+            other => other.to_string(),
+        })?;
+        if body.proxy_required && !client.is_proxied {
             return Err(sentence(&Refusal::Proxy.to_string()));
         }
-        let left_s = place_and_time(&user.body, client, now).map_err(|refusal| match refusal {
+        let left_s = place_and_time(&body, client, now).map_err(|refusal| match refusal {
             Refusal::Times => {
                 format!("Authorized user on account {account:?} outside of valid connect times")
             }
             Refusal::Kind => format!("Authorized user on account {account:?} using invalid connection type"),
             other => other.to_string(),
         })?;
-        let body = &user.body;
         let own = permissions(&body.publish, &body.subscribe, body.responses.as_ref())?;
-        let until_s = left_s.map_or(0, |left| now.unix_s + i64::from(left));
-        let account_s = home.tenant.as_ref().map_or(0, |tenant| tenant.claims.expires_s);
-        let ends = [(user.expires_s, false), (until_s, false), (account_s, true)];
-        let ends = ends.into_iter().filter(|(at_s, _)| *at_s > 0);
-        let expires = ends
-            .map(|(at_s, of_account)| Expiry { at_s, of_account })
-            .min_by_key(|expiry| expiry.at_s);
-        Ok(Approval {
+        let mut approval = Approval {
             identity: Identity {
-                user: Some(user.name).filter(|name| !name.is_empty()),
+                user: Some(user.name.clone()).filter(|name| !name.is_empty()),
                 account: name,
-                permissions: own.map(Arc::new).or_else(|| home.default_permissions.clone()),
+                permissions: None,
             },
-            issuer: user.issuer,
-            expires,
+            issuer: user.issuer.clone(),
+            expires: None,
             service: self.service.clone(),
             home,
-        })
+            token: Box::new(user),
+            until_s: left_s.map_or(0, |left| now.unix_s + i64::from(left)),
+        };
+        approval.grant(own);
+        Ok(approval)
     }
 
     /// The client's new token in `answer`.
-    fn open(&self, keys: &ServerKeys, answer: &[u8]) -> Result<String, String> {
+    fn open(&self, keys: &ServerKeys, answer: &[u8], now: &Moment<'_>) -> Result<String, String> {
         let account = self.service.account();
         if answer.is_empty() {
             return Err(format!(
@@ -357,7 +412,7 @@ impl Question {
         let text = String::from_utf8_lossy(opened.as_deref().unwrap_or(answer));
         let response: Claims<Response> = decode(&text).map_err(|error| sentence(&error.to_string()))?;
         let fail = |text: &str| Err(text.to_owned());
-        if let Some(issue) = issue(&response) {
+        if let Some(issue) = issue(&response).or_else(|| response.untimely(now.unix_s)) {
             return Err(format!("Authorization response had validation errors: {issue}"));
         }
         if response.subject != self.user {

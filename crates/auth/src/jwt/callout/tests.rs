@@ -60,7 +60,7 @@ impl Answer {
             json!({"type": "authorization_response", "version": 2, "jwt": sign(&self.signer, user)});
         let mut response = json!({"sub": question.user, "aud": keys().id(), "iat": NOW});
         for (name, value) in self.response.as_object().unwrap() {
-            let into = if ["sub", "aud"].contains(&name.as_str()) {
+            let into = if ["sub", "aud", "exp", "nbf"].contains(&name.as_str()) {
                 &mut response
             } else {
                 &mut nats
@@ -95,6 +95,24 @@ fn judge(
 
 fn app(name: &str) -> Option<Home> {
     (name == "APP").then(Home::default)
+}
+
+#[test]
+fn an_answer_counts_only_in_its_own_time() {
+    let question = Question::new(configured(None), [7; 32]).unwrap();
+    for (response, issue) in [
+        (json!({"nbf": NOW, "exp": NOW}), None),
+        (json!({"exp": NOW - 1}), Some("claim is expired")),
+        (json!({"nbf": NOW + 1}), Some("claim is not yet valid")),
+    ] {
+        let answer = Answer {
+            response,
+            ..Answer::default()
+        };
+        let refusal = judge(&question, answer.text(&question).as_bytes(), &app).err();
+        let wanted = issue.map(|issue| format!("Authorization response had validation errors: {issue}"));
+        assert_eq!(refusal, wanted);
+    }
 }
 
 #[test]

@@ -1,0 +1,327 @@
+//! The authorization decision for every kind of connection: may it publish, subscribe or receive, and may this server
+//! announce interest to it.
+//!
+//! A link to another server has [`Permissions`] like a client: `publish` limits the messages that come from it, `subscribe`
+//! those that go to it. Subjects that are not simply matched against those lists are in one table, `PREFIXES`.
+
+use natterjack_subject::{collides, is_literal, is_subset};
+
+use crate::{Permissions, Rule, SubjectRules, Verdict};
+
+/// Queue group of the servers' own subscriptions.
+const SYSTEM_QUEUE: &[u8] = b"_sys_";
+/// Prefix of a reply subject that names the requester's cluster and server.
+const GATEWAY_REPLY: &[u8] = b"_GR_.";
+/// Length of `_GR_.<cluster>.<server>.`, whose two hashes have six characters each.
+const GATEWAY_REPLY_LEN: usize = GATEWAY_REPLY.len() + 2 * 7;
+
+/// The other end of a connection. Gateways have no permissions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Party {
+    /// A NATS, WebSocket or MQTT client.
+    Client,
+    /// A client in the system account.
+    SystemClient,
+    /// A leaf node, or the hub of one.
+    Leaf,
+    /// A server of the same cluster.
+    Route,
+}
+
+/// The thing to authorize.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    /// The party sends a message.
+    Publish,
+    /// The party names a reply subject in a message.
+    Reply,
+    /// The party subscribes, or announces interest.
+    Subscribe,
+    /// This server sends the party a message.
+    Deliver,
+    /// This server announces interest to the party.
+    Announce,
+}
+
+/// Treatment of the subjects with a prefix.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Treatment {
+    /// Refused, whatever the permissions.
+    Reserved,
+    /// Allowed, whatever the permissions.
+    Exempt,
+    /// Needs no allow entry; deny entries apply.
+    Unlisted,
+    /// The reply subject behind the prefix must be allowed. Denying either subject denies it.
+    GatewayReply,
+    /// Allowed by an entry for the whole subject, or for the topic behind the prefix. Denying either denies it.
+    MqttTopic,
+}
+
+/// A row of [`PREFIXES`].
+struct Prefix {
+    prefixes: &'static [&'static [u8]],
+    parties: &'static [Party],
+    actions: &'static [Action],
+    treatment: Treatment,
+}
+
+const CLIENTS: &[Party] = &[Party::Client, Party::SystemClient];
+const EVERYBODY: &[Party] = &[Party::Client, Party::SystemClient, Party::Leaf, Party::Route];
+const INTEREST: &[Action] = &[Action::Subscribe, Action::Announce];
+const MESSAGES: &[Action] = &[Action::Publish, Action::Deliver];
+const TRAFFIC: &[Action] = &[
+    Action::Publish,
+    Action::Deliver,
+    Action::Subscribe,
+    Action::Announce,
+];
+
+/// Every prefix with a treatment of its own; the first matching row counts. None exempts more than nats-server does.
+const PREFIXES: [Prefix; 8] = [
+    // Servers route these by the hashes in them, past the publisher's permissions for the subject behind.
+    Prefix {
+        prefixes: &[GATEWAY_REPLY, b"$GR."],
+        parties: CLIENTS,
+        actions: &[Action::Publish, Action::Reply],
+        treatment: Treatment::Reserved,
+    },
+    // The responder would acknowledge a delivery, or answer another account's request, on the publisher's behalf.
+    Prefix {
+        prefixes: &[b"$JS.ACK.", b"_R_."],
+        parties: CLIENTS,
+        actions: &[Action::Reply],
+        treatment: Treatment::Reserved,
+    },
+    // nats-server's raft traffic, which may pass through any account. The system account is trusted with it.
+    Prefix {
+        prefixes: &[b"$NRG."],
+        parties: &[Party::Client],
+        actions: &[Action::Publish],
+        treatment: Treatment::Reserved,
+    },
+    // Loop detection works by interest alone, and must work on every link.
+    Prefix {
+        prefixes: &[b"$LDS."],
+        parties: &[Party::Leaf],
+        actions: INTEREST,
+        treatment: Treatment::Exempt,
+    },
+    // A hub asks for all replies to other clusters at once. The next row checks each message.
+    Prefix {
+        prefixes: &[GATEWAY_REPLY, b"$GR."],
+        parties: &[Party::Leaf],
+        actions: INTEREST,
+        treatment: Treatment::Exempt,
+    },
+    // The message ends up on the subject behind the prefix.
+    Prefix {
+        prefixes: &[GATEWAY_REPLY],
+        parties: EVERYBODY,
+        actions: MESSAGES,
+        treatment: Treatment::GatewayReply,
+    },
+    // QoS 1 and 2 messages and retained messages reach the other side's MQTT streams under these subjects. nats-server
+    // exempts all of `$MQTT.`, which lets denied topics and other users' sessions through.
+    Prefix {
+        prefixes: &[b"$MQTT.msgs.", b"$MQTT.rmsgs."],
+        parties: &[Party::Leaf],
+        actions: TRAFFIC,
+        treatment: Treatment::MqttTopic,
+    },
+    // The MQTT streams of a cluster may be led by any of its servers.
+    Prefix {
+        prefixes: &[b"$MQTT."],
+        parties: &[Party::Route],
+        actions: TRAFFIC,
+        treatment: Treatment::Unlisted,
+    },
+];
+
+/// One question to authorize, without its subject.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub(crate) party: Party,
+    pub(crate) action: Action,
+    /// Queue group of the subscription, if it has one.
+    pub(crate) queue: Option<&'a [u8]>,
+}
+
+/// Whether `subject` has a prefix that servers use among themselves.
+#[must_use]
+pub fn is_internal(subject: &[u8]) -> bool {
+    let mut prefixes = PREFIXES.iter().flat_map(|row| row.prefixes);
+    prefixes.any(|prefix| subject.starts_with(prefix))
+}
+
+/// Decides whether `party`, with `permissions` (`None` allows everything), may do `action` with `subject`. For a message
+/// that is the subject it is routed on: for a push delivery the deliver subject.
+#[must_use]
+#[inline]
+pub fn decide(
+    party: Party,
+    permissions: Option<&Permissions>,
+    action: Action,
+    subject: &[u8],
+    queue: Option<&[u8]>,
+) -> Verdict {
+    let request = Request { party, action, queue };
+    if action == Action::Subscribe && queue == Some(SYSTEM_QUEUE) && CLIENTS.contains(&party) {
+        return Verdict::Reserved;
+    }
+    match (request.treatment(subject), permissions) {
+        (Some((Treatment::Reserved, _)), _) => Verdict::Reserved,
+        (Some((Treatment::Exempt, _)), _) | (_, None) => Verdict::Allowed,
+        (None, Some(permissions)) => request.by_lists(permissions, subject),
+        (Some((treatment, rest)), Some(permissions)) => {
+            request.by_treatment(permissions, subject, treatment, rest)
+        }
+    }
+}
+
+/// The subject behind all gateway reply prefixes of `subject`.
+fn behind_gateway_reply(mut subject: &[u8]) -> &[u8] {
+    while subject.starts_with(GATEWAY_REPLY)
+        && let Some([b'.', rest @ ..]) = subject.get(GATEWAY_REPLY_LEN - 1..)
+    {
+        subject = rest;
+    }
+    subject
+}
+
+/// Whether `subject` has an empty token. No entry of a list covers such a subject, as in nats-server.
+fn has_empty_token(subject: &[u8]) -> bool {
+    subject.split(|byte| *byte == b'.').any(<[u8]>::is_empty)
+}
+
+impl Request<'_> {
+    /// The treatment of `subject` and the text behind its prefix, if a row of the table applies.
+    #[inline]
+    fn treatment<'s>(&self, subject: &'s [u8]) -> Option<(Treatment, &'s [u8])> {
+        if !matches!(subject.first(), Some(b'$' | b'_')) {
+            return None;
+        }
+        let applies = |row: &&Prefix| row.actions.contains(&self.action) && row.parties.contains(&self.party);
+        PREFIXES.iter().filter(applies).find_map(|row| {
+            let rest = row
+                .prefixes
+                .iter()
+                .find_map(|prefix| subject.strip_prefix(*prefix))?;
+            Some((row.treatment, rest))
+        })
+    }
+
+    /// The lists that apply. A client may name any reply subject: the responder needs the permission to publish there.
+    const fn rules<'p>(&self, permissions: &'p Permissions) -> Option<&'p SubjectRules> {
+        match self.action {
+            Action::Publish | Action::Announce => Some(&permissions.publish),
+            Action::Subscribe | Action::Deliver => Some(&permissions.subscribe),
+            Action::Reply => None,
+        }
+    }
+
+    /// Decides by the allow and deny lists alone.
+    pub(crate) fn by_lists(&self, permissions: &Permissions, subject: &[u8]) -> Verdict {
+        match self.rules(permissions) {
+            Some(rules) if !self.is_listed(rules, subject) || self.is_denied(rules, subject) => {
+                Verdict::Denied
+            }
+            Some(rules) => self.granted(rules, subject),
+            None => Verdict::Allowed,
+        }
+    }
+
+    fn by_treatment(
+        &self,
+        permissions: &Permissions,
+        subject: &[u8],
+        treatment: Treatment,
+        rest: &[u8],
+    ) -> Verdict {
+        let Some(rules) = self.rules(permissions) else {
+            return Verdict::Allowed;
+        };
+        let (is_listed, effective) = match treatment {
+            Treatment::GatewayReply => {
+                let reply = behind_gateway_reply(subject);
+                (self.is_listed(rules, reply), reply)
+            }
+            Treatment::MqttTopic => (
+                self.is_listed(rules, subject) || self.is_listed(rules, rest),
+                rest,
+            ),
+            _ => (true, subject),
+        };
+        if !is_listed || self.is_denied(rules, subject) || self.is_denied(rules, effective) {
+            return Verdict::Denied;
+        }
+        self.granted(rules, subject)
+    }
+
+    /// The verdict on an allowed `subject`: a subscription that overlaps a deny entry is filtered.
+    fn granted(&self, rules: &SubjectRules, subject: &[u8]) -> Verdict {
+        let overlaps = |rule: &Rule| self.concerns(rule) && collides(rule.subject.as_bytes(), subject);
+        if self.action == Action::Subscribe && rules.deny.iter().any(overlaps) && !has_empty_token(subject) {
+            Verdict::Filtered
+        } else {
+            Verdict::Allowed
+        }
+    }
+
+    /// Whether the allow list, if there is one, admits `subject`.
+    fn is_listed(&self, rules: &SubjectRules, subject: &[u8]) -> bool {
+        let Some(allow) = &rules.allow else { return true };
+        match (self.party, self.action) {
+            // Their subscriptions lie within the list.
+            (Party::Client | Party::SystemClient | Party::Route, Action::Deliver) => true,
+            _ if has_empty_token(subject) => false,
+            // Wider interest crosses a leaf connection, since each message is checked.
+            (Party::Leaf, Action::Subscribe | Action::Announce) if !is_literal(subject) => {
+                let overlaps =
+                    |rule: &Rule| self.concerns(rule) && collides(rule.subject.as_bytes(), subject);
+                allow.iter().any(overlaps)
+            }
+            (Party::Route, Action::Announce) | (_, Action::Publish | Action::Reply) => {
+                allow.iter().any(|rule| rule.subject.matches(subject))
+            }
+            (_, Action::Subscribe | Action::Announce | Action::Deliver) => self.is_covered(allow, subject),
+        }
+    }
+
+    /// Queue entries that cover the subject decide for subscriptions in a queue group; plain entries decide otherwise.
+    fn is_covered(&self, allow: &[Rule], subject: &[u8]) -> bool {
+        let covering = || {
+            allow
+                .iter()
+                .filter(|rule| is_subset(subject, rule.subject.as_bytes()))
+        };
+        let by_queue = self.queue.is_some() && covering().any(|rule| rule.queue.is_some());
+        covering().any(|rule| rule.queue.is_some() == by_queue && self.concerns(rule))
+    }
+
+    /// Whether an entry denies all of `subject`. An entry for a queue group denies only that group.
+    fn is_denied(&self, rules: &SubjectRules, subject: &[u8]) -> bool {
+        let denies = |rule: &Rule| match (self.party, self.action) {
+            (Party::Client | Party::SystemClient, Action::Publish) | (Party::Route, Action::Announce) => {
+                rule.subject.matches(subject)
+            }
+            (_, Action::Subscribe | Action::Announce) => {
+                self.concerns(rule) && is_subset(subject, rule.subject.as_bytes())
+            }
+            _ => self.concerns(rule) && rule.subject.matches(subject),
+        };
+        rules.deny.iter().any(denies) && !has_empty_token(subject)
+    }
+
+    /// Whether `rule` applies to the queue group of the request.
+    fn concerns(&self, rule: &Rule) -> bool {
+        match (&rule.queue, self.queue) {
+            (None, _) => true,
+            (Some(wanted), Some(queue)) => is_subset(queue, wanted.as_bytes()),
+            (Some(_), None) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

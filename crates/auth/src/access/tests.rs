@@ -1,0 +1,168 @@
+//! The table of prefixes, and links between servers.
+
+use super::*;
+
+fn rules(allow: &[&str], deny: &[&str]) -> SubjectRules {
+    let parse = |texts: &[&str]| texts.iter().map(|text| Rule::parse(text).unwrap()).collect();
+    SubjectRules {
+        allow: (!allow.is_empty()).then(|| parse(allow)),
+        deny: parse(deny),
+    }
+}
+
+/// Asks about `subject`, or `subject queue`, with the same lists for both directions.
+fn allows(party: Party, lists: &SubjectRules, action: Action, subject: &str) -> bool {
+    let permissions = Permissions {
+        publish: lists.clone(),
+        subscribe: lists.clone(),
+        responses: None,
+    };
+    let (subject, queue) = match subject.split_once(' ') {
+        Some((subject, queue)) => (subject, Some(queue.as_bytes())),
+        None => (subject, None),
+    };
+    decide(party, Some(&permissions), action, subject.as_bytes(), queue).is_allowed()
+}
+
+#[test]
+fn no_reply_prefix_passes_the_lists_of_a_link() {
+    for lists in [rules(&["tele.>"], &[]), rules(&[], &["$JS.>", "_R_.>"])] {
+        for subject in ["$JS.ACK.S.c.1.1.1.1.0", "_R_.abc.def"] {
+            for action in TRAFFIC {
+                assert!(
+                    !allows(Party::Leaf, &lists, *action, subject),
+                    "{action:?} {subject}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_gateway_reply_is_judged_by_the_subject_behind_its_prefix() {
+    let prefix = "_GR_.F2cAWZ.SrYTpb.";
+    for lists in [rules(&["open", "_GR_.>"], &[]), rules(&[], &["secret"])] {
+        for action in MESSAGES {
+            let allows = |subject: String| allows(Party::Leaf, &lists, *action, &subject);
+            assert!(allows(format!("{prefix}open")));
+            assert!(!allows(format!("{prefix}secret")));
+            assert!(!allows(format!("{prefix}{prefix}secret")));
+        }
+    }
+    let lists = rules(&[], &["secret"]);
+    assert!(!allows(
+        Party::Client,
+        &lists,
+        Action::Deliver,
+        &format!("{prefix}secret")
+    ));
+    assert!(!allows(
+        Party::Route,
+        &lists,
+        Action::Publish,
+        &format!("{prefix}secret")
+    ));
+    for cut in 0..=prefix.len() {
+        assert!(!allows(
+            Party::Leaf,
+            &rules(&["open"], &[]),
+            Action::Publish,
+            &prefix[..cut]
+        ));
+    }
+}
+
+#[test]
+fn only_interest_in_loop_detection_and_gateway_replies_is_exempt() {
+    let nothing = rules(&[], &[">"]);
+    for subject in ["$LDS.x", "_GR_.>", "$GR.>"] {
+        for action in TRAFFIC {
+            let is_exempt = INTEREST.contains(action);
+            assert_eq!(allows(Party::Leaf, &nothing, *action, subject), is_exempt);
+            assert!(!allows(Party::Client, &nothing, *action, subject));
+            assert!(!allows(Party::Route, &nothing, *action, subject));
+        }
+    }
+}
+
+#[test]
+fn mqtt_messages_cross_a_leaf_connection_by_their_topic() {
+    let lists = rules(&["tele.>"], &["tele.secret"]);
+    for prefix in ["$MQTT.msgs.", "$MQTT.rmsgs."] {
+        for action in MESSAGES {
+            let allows = |topic: &str| allows(Party::Leaf, &lists, *action, &format!("{prefix}{topic}"));
+            assert!(allows("tele.heat") && !allows("tele.secret") && !allows("other"));
+        }
+        assert!(allows(
+            Party::Leaf,
+            &lists,
+            Action::Announce,
+            &format!("{prefix}>")
+        ));
+        assert!(!allows(
+            Party::Client,
+            &lists,
+            Action::Publish,
+            &format!("{prefix}tele.heat")
+        ));
+    }
+    for subject in ["$MQTT.sess.hash", "$MQTT.sub.x"] {
+        assert!(!allows(Party::Leaf, &lists, Action::Publish, subject));
+        assert!(allows(Party::Route, &lists, Action::Publish, subject));
+        assert!(!allows(
+            Party::Route,
+            &rules(&[], &["$MQTT.>"]),
+            Action::Publish,
+            subject
+        ));
+    }
+}
+
+#[test]
+fn interest_that_overlaps_the_allow_list_crosses_a_leaf_connection() {
+    let lists = rules(
+        &["tele.site1.>", "*.status", "jobs.* workers"],
+        &["tele.site1.secret.>"],
+    );
+    for action in INTEREST {
+        let allows = |subject| allows(Party::Leaf, &lists, *action, subject);
+        assert!(allows(">") && allows("tele.>") && allows("tele.*.heat") && allows("door.*"));
+        assert!(allows("jobs.a workers") && allows("jobs.> workers"));
+        assert!(!allows("jobs.a") && !allows("jobs.a admins"));
+        assert!(!allows("tele.site2.>") && !allows("tele.site1.secret.*") && !allows("other"));
+    }
+    assert!(!allows(Party::Client, &lists, Action::Subscribe, "tele.>"));
+    assert!(!allows(Party::Route, &lists, Action::Subscribe, "tele.>"));
+    let delivers = |subject| allows(Party::Leaf, &lists, Action::Deliver, subject);
+    assert!(delivers("tele.site1.heat") && delivers("jobs.a workers"));
+    assert!(!delivers("tele.site2.heat") && !delivers("tele.site1.secret.a") && !delivers("jobs.a admins"));
+}
+
+#[test]
+fn a_denied_queue_group_denies_no_other_receiver() {
+    let lists = rules(&[], &["jobs admins"]);
+    for party in [Party::Client, Party::Leaf, Party::Route] {
+        for action in [Action::Subscribe, Action::Deliver] {
+            assert!(allows(party, &lists, action, "jobs") && allows(party, &lists, action, "jobs workers"));
+            assert!(!allows(party, &lists, action, "jobs admins"));
+        }
+    }
+    assert!(allows(Party::Leaf, &lists, Action::Publish, "jobs"));
+}
+
+#[test]
+fn only_the_system_account_publishes_raft_subjects() {
+    let verdict = |party| decide(party, None, Action::Publish, b"$NRG.x", None);
+    assert_eq!(verdict(Party::Client), Verdict::Reserved);
+    assert_eq!(verdict(Party::SystemClient), Verdict::Allowed);
+    let verdict = decide(Party::SystemClient, None, Action::Publish, b"_GR_.x", None);
+    assert_eq!(verdict, Verdict::Reserved);
+}
+
+#[test]
+fn a_wildcard_in_a_published_subject_is_an_ordinary_token() {
+    let lists = rules(&[], &["secret.*"]);
+    for party in [Party::Client, Party::Leaf] {
+        assert!(!allows(party, &lists, Action::Deliver, "secret.>"));
+    }
+}

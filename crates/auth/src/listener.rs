@@ -1,0 +1,336 @@
+//! The login decision for every listener: clients, WebSocket, MQTT, leaf nodes, routes and gateways.
+//!
+//! [`Listener::log_in`] never waits. Where a password hash must be checked or an auth callout asked, it says so; the caller
+//! adds the result to the connection's [`Evidence`] and asks again. Revalidating a connection is the same call with the
+//! new configuration and the old evidence, so nothing slow is repeated unless the change makes the evidence worthless.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::jwt::callout::{Approval, Callout, Decider, Home, Service, without_asking};
+use crate::jwt::{Admission, Entry, Expiry, Moment, Presented, Refusal, Trust};
+use crate::proxy::{Passage, Proxies};
+use crate::users::Users;
+use crate::{CertificateNames, Credentials, Identity, Login, PasswordCheck};
+
+/// Everything that decides about logins on one listener.
+#[derive(Clone, Copy)]
+pub struct Listener<'a> {
+    /// The configured users.
+    pub users: &'a Users,
+    /// Operators and accounts, where users come with a JWT instead.
+    pub trust: Option<&'a Trust>,
+    /// The configured auth callout.
+    pub callout: Option<&'a Arc<Callout>>,
+    /// Trusted proxies, and the users that must come through one.
+    pub proxies: &'a Proxies,
+    /// Looks up an account that an auth callout has chosen.
+    pub home: &'a dyn Fn(&str) -> Option<Home>,
+}
+
+impl std::fmt::Debug for Listener<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Listener").finish_non_exhaustive()
+    }
+}
+
+/// Everything that a connection presents.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Attempt<'a> {
+    /// Its type, as `allowed_connection_types` names it.
+    pub kind: &'a str,
+    /// The fields of its CONNECT.
+    pub credentials: Credentials<'a>,
+    /// Its user JWT.
+    pub jwt: Option<&'a str>,
+    /// A proxy's signature of the nonce.
+    pub proxy_signature: Option<&'a str>,
+    /// The names in its certificate, if TLS has verified one.
+    pub certificate: Option<&'a CertificateNames>,
+    /// Its address.
+    pub address: Option<IpAddr>,
+}
+
+impl Attempt<'_> {
+    /// The attempt as the rules for JWTs see it.
+    #[must_use]
+    pub const fn presented(&self, evidence: &Evidence) -> Presented<'_> {
+        Presented {
+            token: self.jwt,
+            signature: self.credentials.signature,
+            nonce: self.credentials.nonce,
+            kind: self.kind,
+            address: self.address,
+            is_proxied: evidence.passage.is_trusted(),
+        }
+    }
+}
+
+/// Results of earlier steps for one set of credentials.
+#[derive(Debug, Clone, Default)]
+pub struct Evidence {
+    /// The proxy that the connection comes through.
+    pub passage: Passage,
+    /// The user that its certificate maps to, and the kind of name that matched.
+    pub certified: Option<(String, &'static str)>,
+    /// The last check of a hashed password, and whether the password was right.
+    pub password: Option<(PasswordCheck, bool)>,
+    /// The answer of the auth callout.
+    pub approval: Option<Arc<Approval>>,
+    /// Its verified JWT, and whether that only leads to an auth callout.
+    token: Option<(Arc<Admission>, bool)>,
+}
+
+impl Evidence {
+    /// Drops everything that must not count for other credentials. A password check names the password that it is for.
+    pub fn reset(&mut self) {
+        *self = Self {
+            password: self.password.take(),
+            ..Self::default()
+        };
+    }
+}
+
+/// A successful login.
+#[derive(Debug, Clone)]
+pub struct Grant {
+    /// User, account and permissions.
+    pub identity: Identity,
+    /// The user's JWT, if that decided.
+    pub admission: Option<Arc<Admission>>,
+    /// The answer of the auth callout, if that decided.
+    pub approval: Option<Arc<Approval>>,
+}
+
+impl Grant {
+    const fn of(identity: Identity) -> Self {
+        Self {
+            identity,
+            admission: None,
+            approval: None,
+        }
+    }
+
+    /// When the connection has to end.
+    #[must_use]
+    pub fn expires(&self) -> Option<Expiry> {
+        let approved = || self.approval.as_ref()?.expires;
+        self.admission
+            .as_ref()
+            .map_or_else(approved, |token| token.expires)
+    }
+}
+
+/// Reason to refuse a login.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Denial {
+    /// The user is unknown, or has not proven its identity.
+    #[error("credentials not valid")]
+    Credentials,
+    /// The certificate names the user, and there is none.
+    #[error("User required in cert, no TLS connection state")]
+    NoCertificate,
+    /// The certificate maps to no user.
+    #[error("User in cert, not found")]
+    UnknownCertificate,
+    /// The proxy that has signed is not trusted.
+    #[error("proxy is not trusted")]
+    UntrustedProxy,
+    /// The user must come through a trusted proxy.
+    #[error("proxy connection required")]
+    ProxyRequired,
+    /// The template that the JWT's permissions come from has changed.
+    #[error("User JWT signing key scope has changed")]
+    ScopeChanged,
+    /// The JWT, or the one that the auth callout issued, is not valid.
+    #[error("{0}")]
+    Token(Refusal),
+}
+
+/// The next step of a login.
+#[derive(Debug, Clone)]
+pub enum Step {
+    /// The connection is admitted.
+    Admit(Grant),
+    /// The connection is refused.
+    Refuse(Denial),
+    /// Run this slow check, put the result into [`Evidence::password`], and ask again.
+    Check(PasswordCheck),
+    /// Ask this service, put its approval into [`Evidence::approval`], and ask again. In operator mode the request
+    /// describes the client's own JWT.
+    Ask(Service, Option<Arc<Admission>>),
+}
+
+impl Listener<'_> {
+    /// Decides about `attempt`, as far as `evidence` allows.
+    pub fn log_in(&self, attempt: &Attempt<'_>, evidence: &mut Evidence, now: &Moment<'_>) -> Step {
+        evidence.passage = self
+            .proxies
+            .passage(attempt.credentials.nonce, attempt.proxy_signature);
+        if evidence.passage == Passage::Untrusted {
+            return Step::Refuse(Denial::UntrustedProxy);
+        }
+        match (self.trust, &self.users.servers) {
+            (Some(trust), _) => self.by_token(trust, attempt, evidence, now),
+            (None, None) => self.by_users(attempt, evidence),
+            (None, Some(servers)) => match attempt.certificate {
+                Some(names) if servers.admit(names) => Step::Admit(Grant::of(self.users.nobody())),
+                Some(_) => Step::Refuse(Denial::UnknownCertificate),
+                None => Step::Refuse(Denial::NoCertificate),
+            },
+        }
+    }
+
+    fn by_users(&self, attempt: &Attempt<'_>, evidence: &mut Evidence) -> Step {
+        let (users, credentials) = (self.users, &attempt.credentials);
+        evidence.certified = None;
+        let record = if users.maps(credentials, attempt.kind) {
+            let names = attempt.certificate.ok_or(Denial::NoCertificate);
+            let found = names.and_then(|names| {
+                users
+                    .by_certificate(names, attempt.kind)
+                    .ok_or(Denial::UnknownCertificate)
+            });
+            found.map(|(record, by)| {
+                evidence.certified = record.user.map(|user| (user.name.clone(), by));
+                record
+            })
+        } else {
+            users.by_credentials(credentials).ok_or(Denial::Credentials)
+        };
+        let user = record.as_ref().ok().and_then(|record| record.user);
+        let decider = match self.callout.map(|callout| callout.decider(user)) {
+            // As in nats-server, `allowed_accounts` exempts no leaf node.
+            Some(Decider::DirectoryFirst) if attempt.kind.starts_with("LEAFNODE") => Decider::Service,
+            decider => decider.unwrap_or(Decider::Directory),
+        };
+        if !evidence.passage.is_trusted() && users.needs_proxy(self.proxies, user) {
+            // nats-server asks the service all the same, so that it sees every attempt.
+            return match self.callout {
+                Some(callout) if decider == Decider::Service && evidence.approval.is_none() => {
+                    Step::Ask(Service::Configured(Arc::clone(callout)), None)
+                }
+                _ => Step::Refuse(Denial::ProxyRequired),
+            };
+        }
+        let login = match &record {
+            _ if decider == Decider::Service => Login::Refused,
+            _ if !users.requires_auth() => Login::Admitted(users.nobody()),
+            Ok(record) => record.verify(&users.directory, credentials, attempt.kind),
+            Err(_) => Login::Refused,
+        };
+        let identity = match login {
+            Login::Admitted(identity) => Some(identity),
+            Login::Refused => None,
+            Login::Password(check) => {
+                let known = evidence.password.as_ref();
+                match known.and_then(|(done, is_right)| Some((check.answered_by(done)?, *is_right))) {
+                    Some((identity, is_right)) => is_right.then_some(identity),
+                    None => return Step::Check(check),
+                }
+            }
+        };
+        match (identity, self.callout) {
+            (Some(identity), Some(callout)) => Step::Admit(Grant::of(callout.kept_from_asking(identity))),
+            (Some(identity), None) => Step::Admit(Grant::of(identity)),
+            (None, Some(callout)) if decider != Decider::Directory => self.by_callout(callout, evidence),
+            (None, _) => Step::Refuse(record.err().unwrap_or(Denial::Credentials)),
+        }
+    }
+
+    /// An approval of the configured service counts until the service or the account's defaults change.
+    fn by_callout(&self, callout: &Arc<Callout>, evidence: &Evidence) -> Step {
+        let service = Service::Configured(Arc::clone(callout));
+        match &evidence.approval {
+            Some(approval) if approval.stands(&service, (self.home)(&approval.identity.account).as_ref()) => {
+                approved(approval, &service)
+            }
+            _ => Step::Ask(service, None),
+        }
+    }
+
+    fn by_token(
+        &self,
+        trust: &Trust,
+        attempt: &Attempt<'_>,
+        evidence: &mut Evidence,
+        now: &Moment<'_>,
+    ) -> Step {
+        let (admission, is_sentinel) = match verified(trust, attempt, evidence, now) {
+            Ok(token) => evidence.token.insert(token).clone(),
+            Err(denial) => return Step::Refuse(denial),
+        };
+        if !is_sentinel {
+            return Step::Admit(Grant {
+                identity: admission.identity.clone(),
+                admission: Some(admission),
+                approval: None,
+            });
+        }
+        let service = Service::OfAccount(Arc::clone(&admission.tenant));
+        let Some(approval) = &mut evidence.approval else {
+            return Step::Ask(service, Some(admission));
+        };
+        // The JWT that the service issued is checked against the accounts as they are now. Asking again would issue another
+        // key, which no revocation names.
+        let home = (self.home)(&approval.identity.account);
+        if !approval.stands(&service, home.as_ref()) {
+            match approval.renewed(&service, home, now) {
+                Ok(renewed) => *approval = Arc::new(renewed),
+                Err(refusal) => return Step::Refuse(Denial::Token(refusal)),
+            }
+        }
+        approved(approval, &service)
+    }
+}
+
+/// Verifies the JWT of `attempt`, unless its account is as it was at the last check.
+fn verified(
+    trust: &Trust,
+    attempt: &Attempt<'_>,
+    evidence: &Evidence,
+    now: &Moment<'_>,
+) -> Result<(Arc<Admission>, bool), Denial> {
+    let known = evidence.token.as_ref();
+    if let Some(token) = known.filter(|(known, _)| trust.stands_by(known)) {
+        return Ok(token.clone());
+    }
+    let entry = trust
+        .enter(&attempt.presented(evidence), now)
+        .map_err(|refusal| match refusal {
+            Refusal::Proxy => Denial::ProxyRequired,
+            refusal => Denial::Token(refusal),
+        });
+    match entry? {
+        Entry::Callout(admission) => Ok((Arc::new(admission), true)),
+        Entry::Admitted(admission) if known.is_some_and(|(known, _)| !known.has_same_scope(&admission)) => {
+            Err(Denial::ScopeChanged)
+        }
+        Entry::Admitted(mut admission) => {
+            if admission.tenant.has_callout() {
+                deny_asking(&mut admission.identity);
+            }
+            Ok((Arc::new(admission), false))
+        }
+    }
+}
+
+fn approved(approval: &Arc<Approval>, service: &Service) -> Step {
+    let mut identity = approval.identity.clone();
+    if identity.account == service.account() {
+        deny_asking(&mut identity);
+    }
+    Step::Admit(Grant {
+        identity,
+        admission: None,
+        approval: Some(Arc::clone(approval)),
+    })
+}
+
+/// Only servers may send requests to the auth callout.
+fn deny_asking(identity: &mut Identity) {
+    identity.permissions = Some(Arc::new(without_asking(identity.permissions.as_deref())));
+}
+
+#[cfg(test)]
+mod tests;

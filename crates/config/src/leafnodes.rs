@@ -1,5 +1,7 @@
 //! Configuration of leaf nodes: the port for them, their logins, and the hubs that this server itself is a leaf node of.
 
+use std::collections::BTreeSet;
+
 use natterjack_auth::{GLOBAL_ACCOUNT, User};
 
 use crate::check::StartError;
@@ -37,6 +39,10 @@ pub struct LeafNodes {
     pub account: String,
     /// Users that leaf nodes log in as; the users of clients without any and without `user`.
     pub users: Vec<User>,
+    /// Whether `user` and all `users` must come through a trusted proxy.
+    pub proxy_required: bool,
+    /// Names of the `users` who must come through a trusted proxy.
+    pub proxied_users: BTreeSet<String>,
     /// How long a login may take, nanoseconds.
     pub auth_timeout_ns: u64,
     /// TLS of leaf nodes that come.
@@ -65,6 +71,8 @@ impl Default for LeafNodes {
             user: None,
             account: String::new(),
             users: Vec::new(),
+            proxy_required: false,
+            proxied_users: BTreeSet::new(),
             auth_timeout_ns: AUTH_TIMEOUT_NS,
             tls: None,
             reconnect_ns: SECOND_NS,

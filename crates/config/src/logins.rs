@@ -16,6 +16,8 @@ pub struct Logins {
     pub proxies: Proxies,
     /// Leaf nodes that may be logged in at a time, by account.
     pub leaf_nodes_max: BTreeMap<String, u64>,
+    /// Whether `max_connections` is 0 or negative, which admits no client.
+    pub refuses_clients: bool,
 }
 
 /// A list as Go prints it.

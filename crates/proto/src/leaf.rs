@@ -87,6 +87,10 @@ pub struct LeafInfo {
     /// Subjects on which the leaf node may send messages to the hub.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<SubjectPermission>,
+    /// Set by Natterjack if `import` allows queue groups: it accepts interest that only such an entry allows.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub nj_queue_permissions: bool,
     /// Whether it answers `CONNECT` with another `INFO`.
     #[serde(skip_serializing_if = "is_default")]
     pub info_on_connect: bool,
@@ -151,6 +155,9 @@ pub struct LeafConnect {
     /// Signature over the nonce.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sig: String,
+    /// Signature over the nonce by a proxy on the way.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub proxy_sig: String,
     /// User name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user: String,

@@ -9,7 +9,6 @@
 //! [`main`] is the whole program; the ways a message takes are in `crates/README.md`.
 
 mod account;
-mod admission;
 mod banner;
 mod callout;
 mod clock;
@@ -27,6 +26,7 @@ mod leaf;
 mod listen;
 mod live;
 mod log;
+mod login;
 mod mailbox;
 mod monitor;
 mod moving;

@@ -1,16 +1,17 @@
-//! Options and directory in force, which may change while the server runs. Applies nothing by itself.
+//! Options and users in force, which may change while the server runs. Applies nothing by itself.
 
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use natterjack_auth::jwt::Trust;
-use natterjack_auth::{Directory, User};
+use natterjack_auth::users::Users;
+use natterjack_config::leafnodes::LeafNodes;
 use natterjack_config::mqtt::Mqtt;
 use natterjack_config::{Logins, Options, Presentation, options};
-use natterjack_subject::names::random_name;
 
 use crate::account::{Account, AccountLimits, Accounts, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
-use crate::conn::Conn;
+use crate::conn::{Conn, Kind};
 use crate::jetstream::domain::mappings;
+use crate::login::listeners::Listeners;
 use crate::tls::{Clients, Endpoint};
 
 /// Options in force, and everything derived from them. A task keeps its version until it takes on a newer one.
@@ -18,8 +19,10 @@ use crate::tls::{Clients, Endpoint};
 pub(crate) struct Live {
     /// The options.
     pub(crate) options: Options,
-    /// Users and tokens that may connect.
-    pub(crate) directory: Directory,
+    /// The users of each listener, derived at the first use.
+    listeners: OnceLock<Arc<Listeners>>,
+    /// Whether this is the version for clients that come by WebSocket.
+    is_of_websockets: bool,
     /// TLS of clients.
     pub(crate) tls: Arc<Clients>,
     /// Operators and their accounts, where users come by token.
@@ -32,15 +35,15 @@ pub(crate) struct Live {
     websocket: OnceLock<Arc<Self>>,
     /// How clients that speak MQTT are served.
     pub(crate) mqtt: Mqtt,
-    /// Users and tokens they may come with, where those are others.
-    mqtt_directory: Option<Directory>,
+    /// The `leafnodes` block, for its users and TLS settings.
+    pub(crate) leafnodes: Arc<LeafNodes>,
 }
 
 impl Live {
-    /// Derives the directory from `options`.
     pub(crate) fn new(options: Options) -> Self {
         Self {
-            directory: directory(&options),
+            listeners: OnceLock::new(),
+            is_of_websockets: false,
             options,
             tls: Arc::default(),
             trust: None,
@@ -48,7 +51,7 @@ impl Live {
             presentation: Presentation::default(),
             websocket: OnceLock::new(),
             mqtt: Mqtt::default(),
-            mqtt_directory: None,
+            leafnodes: Arc::default(),
         }
     }
 
@@ -60,6 +63,7 @@ impl Live {
             .with_presentation(self.presentation.clone())
             .with_trust(self.trust.clone())
             .with_mqtt(self.mqtt.clone())
+            .with_leafnodes(Arc::clone(&self.leafnodes))
     }
 
     /// The same with services and proxies that take part in logins.
@@ -79,23 +83,20 @@ impl Live {
         let port = self.tls.websocket.as_ref()?;
         Some(self.websocket.get_or_init(|| {
             let (own, mut options) = (&port.options, self.options.clone());
-            let authorization = &mut options.authorization;
-            authorization.timeout_ns = match own.auth_timeout_ns {
+            options.authorization.timeout_ns = match own.auth_timeout_ns {
                 0 => self.auth_timeout_ns(),
                 ns => ns,
             };
-            if own.has_own_logins() {
-                let text = |secret: &options::Secret| secret.expose().to_owned();
-                authorization.is_configured = true;
-                authorization.user.clone_from(&own.user);
-                authorization.password = own.password.as_ref().map(text);
-                authorization.token = own.token.as_ref().map(text);
-                options.no_auth_user.clone_from(&own.no_auth_user);
-            }
+            options.authorization.is_configured |= own.has_own_logins();
             if own.ping_interval_ns > 0 {
                 options.limits.ping_interval_ns = own.ping_interval_ns;
             }
-            let live = Self::new(options)
+            let live = Self {
+                listeners: Arc::clone(self.listeners()).into(),
+                is_of_websockets: true,
+                ..Self::new(options)
+            };
+            let live = live
                 .with_tls(Arc::clone(&port.clients))
                 .with_logins(Arc::clone(&self.logins));
             Arc::new(live.with_trust(self.trust.clone()))
@@ -110,34 +111,45 @@ impl Live {
 
     /// The same where nobody but users of these accounts may connect, each by its token.
     pub(crate) fn with_trust(mut self, trust: Option<Arc<Trust>>) -> Self {
-        if trust.is_some() {
-            self.directory = Directory::default();
-        }
         self.trust = trust;
         self
     }
 
     /// The same with clients that speak MQTT.
     pub(crate) fn with_mqtt(mut self, mqtt: Mqtt) -> Self {
-        self.mqtt_directory = mqtt_directory(&self.directory, &mqtt);
         self.mqtt = mqtt;
         self
     }
 
-    /// Users and tokens that `conn` may come with.
-    pub(crate) fn directory_of(&self, conn: &Conn) -> &Directory {
-        let own = self.mqtt_directory.as_ref().filter(|_| conn.is_mqtt());
-        own.unwrap_or(&self.directory)
+    /// The same with the `leafnodes` block.
+    pub(crate) fn with_leafnodes(mut self, leafnodes: Arc<LeafNodes>) -> Self {
+        self.leafnodes = leafnodes;
+        self
+    }
+
+    /// The users of each listener.
+    pub(crate) fn listeners(&self) -> &Arc<Listeners> {
+        self.listeners.get_or_init(|| Arc::new(Listeners::new(self)))
+    }
+
+    /// The users of clients that speak NATS.
+    pub(crate) fn users(&self) -> &Arc<Users> {
+        let listeners = self.listeners();
+        if self.is_of_websockets {
+            &listeners.websocket
+        } else {
+            &listeners.client
+        }
     }
 
     /// Whether credentials are needed at all.
     pub(crate) fn requires_auth(&self) -> bool {
-        self.trust.is_some() || self.logins.callout.is_some() || self.directory.requires_auth()
+        self.trust.is_some() || self.logins.callout.is_some() || self.users().requires_auth()
     }
 
     /// Whether clients need something to sign.
     pub(crate) fn requires_nonce(&self) -> bool {
-        self.trust.is_some() || !self.logins.proxies.trusted.is_empty() || self.directory.requires_nonce()
+        self.trust.is_some() || !self.logins.proxies.trusted.is_empty() || self.users().requires_nonce()
     }
 
     /// Logs what cannot work of the configured service that decides about logins, in nats-server's words.
@@ -151,9 +163,8 @@ impl Live {
         if !is_known {
             tracing::error!("Authorization callout account {account:?} not valid");
         }
-        let (users, keys) = (&self.directory.users, &self.directory.nkeys);
         for user in &callout.auth_users {
-            if !users.contains_key(user) && !keys.contains_key(user) {
+            if self.users().get(user).is_none() {
                 tracing::error!("Authorization callout user {user:?} not valid: <nil>");
             }
         }
@@ -164,24 +175,14 @@ impl Live {
         self.tls.endpoint.as_ref()
     }
 
-    /// Whether a client that claims to be `user`, or an unlisted user, must come through a trusted proxy.
-    pub(crate) fn needs_proxy(&self, user: Option<&User>) -> bool {
-        let single = self.options.authorization.user.as_ref();
-        let listed = user.filter(|user| single != Some(&user.name));
-        let is_simple = single.is_some() || self.options.authorization.token.is_some();
-        (listed.is_some() || is_simple) && self.logins.proxies.are_required(listed)
-    }
-
-    /// TLS of `conn`, if there is any.
+    /// TLS of the client, WebSocket or MQTT listener that `conn` came by, if there is any.
     pub(crate) fn endpoint_of(&self, conn: &Conn) -> Option<&Endpoint> {
-        if conn.is_mqtt() {
-            let port = self.tls.websocket.as_ref();
-            return match conn.io.websocket() {
-                Some(_) => port.and_then(|port| port.endpoint()),
-                None => self.tls.mqtt.as_ref(),
-            };
+        match conn.kind() {
+            Kind::Client => self.endpoint(),
+            _ if conn.io.websocket().is_some() => self.tls.websocket.as_ref()?.endpoint(),
+            Kind::Mqtt => self.tls.mqtt.as_ref(),
+            Kind::Leaf | Kind::Route | Kind::Gateway => None,
         }
-        self.endpoint()
     }
 
     /// How long a client may take to log in, nanoseconds.
@@ -189,9 +190,16 @@ impl Live {
         auth_timeout_ns(&self.options, &self.tls)
     }
 
+    /// Most client connections at a time.
+    pub(crate) fn max_connections(&self) -> Option<usize> {
+        let most = usize::try_from(self.options.limits.max_connections).ok();
+        most.filter(|most| *most > 0)
+            .or(self.logins.refuses_clients.then_some(0))
+    }
+
     /// Whether a client must log in.
     pub(crate) fn is_locked(&self) -> bool {
-        self.requires_auth() && !self.directory.allows_anonymous()
+        self.requires_auth() && !self.users().allows_anonymous()
     }
 
     /// Whether INFO asks clients to log in. If only the system account has users it does so although they need not, as in
@@ -207,93 +215,6 @@ pub(crate) fn auth_timeout_ns(options: &Options, tls: &Clients) -> u64 {
         Some(tls) if options.authorization.timeout_ns == 0 => tls.auth_timeout_ns(),
         _ => options.auth_timeout_ns(),
     }
-}
-
-/// The user of all clients if only the system account has users. It stays the same at a reload, so that no client is
-/// disconnected.
-static EVERYBODY: LazyLock<User> = LazyLock::new(|| {
-    let token = |length| {
-        let mut letters = String::new();
-        random_name(length, &mut rand::random, &mut letters);
-        letters
-    };
-    User {
-        name: format!("nats-{}", token(8)),
-        password: token(32),
-        account: GLOBAL_ACCOUNT.into(),
-        ..User::default()
-    }
-});
-
-fn directory(options: &Options) -> Directory {
-    let authorization = &options.authorization;
-    let mut directory = Directory {
-        token: authorization.token.clone(),
-        no_auth_user: options.no_auth_user.clone(),
-        default_permissions: authorization.default_permissions.clone(),
-        ..Directory::default()
-    };
-    if let Some(name) = &authorization.user {
-        let user = User {
-            name: name.clone(),
-            password: authorization.password.clone().unwrap_or_default(),
-            account: GLOBAL_ACCOUNT.into(),
-            permissions: authorization.default_permissions.clone(),
-            ..User::default()
-        };
-        directory.users.insert(name.clone(), user);
-    }
-    let listed = options.accounts.iter().flat_map(|account| {
-        let default = account.default_permissions.clone();
-        account.users.iter().map(move |u| (u, default.clone()))
-    });
-    let own = authorization
-        .users
-        .iter()
-        .map(|u| (u, authorization.default_permissions.clone()));
-    for (user, default) in own.chain(listed) {
-        let mut user = user.clone();
-        user.permissions = user.permissions.or(default);
-        if user.account.is_empty() {
-            user.account = GLOBAL_ACCOUNT.into();
-        }
-        match user.nkey.clone() {
-            Some(key) => directory.nkeys.insert(key, user),
-            None => directory.users.insert(user.name.clone(), user),
-        };
-    }
-    if options.names_only_the_system_account() {
-        directory.no_auth_user = Some(EVERYBODY.name.clone());
-        directory.users.insert(EVERYBODY.name.clone(), EVERYBODY.clone());
-    }
-    directory
-}
-
-/// The users of clients that speak MQTT, where they are others than those of `all`.
-fn mqtt_directory(all: &Directory, mqtt: &Mqtt) -> Option<Directory> {
-    if !mqtt.has_own_login() {
-        let no_auth_user = Some(mqtt.no_auth_user.clone()?);
-        return Some(Directory {
-            no_auth_user,
-            ..all.clone()
-        });
-    }
-    let mut own = Directory {
-        token: mqtt.token.clone(),
-        default_permissions: all.default_permissions.clone(),
-        ..Directory::default()
-    };
-    if let Some(name) = &mqtt.user {
-        let user = User {
-            name: name.clone(),
-            password: mqtt.password.clone().unwrap_or_default(),
-            account: GLOBAL_ACCOUNT.into(),
-            permissions: all.default_permissions.clone(),
-            ..User::default()
-        };
-        own.users.insert(name.clone(), user);
-    }
-    Some(own)
 }
 
 /// Limits of an account. The one of leaf nodes stays until [`limit_leaf_nodes`] replaces it, so that a reload opens no gap.

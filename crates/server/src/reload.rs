@@ -17,7 +17,7 @@ use crate::host::restart_jetstream;
 use crate::live::{self, Live, auth_timeout_ns};
 use crate::server::Server;
 use crate::tls::{Clients, Loaded};
-use crate::{clock, leaf, log, ocsp, operator, ports, route, system};
+use crate::{clock, leaf, log, login, mqtt, ocsp, operator, ports, route, system};
 
 /// Applies flags and file anew, and logs that; or logs why it cannot.
 ///
@@ -70,7 +70,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     ocsp::staple::watch(server, watches);
     server.resolver_tls.store(tls.resolver.clone());
     if let Some(cluster) = server.cluster.get() {
-        cluster.tls.store(tls.routes.map(Arc::new));
+        route::reload_tls(server, cluster, tls.routes);
     }
     if let Some(gateways) = server.gateways.get() {
         gateways.tls.store(Arc::new(tls.gateways));
@@ -84,7 +84,8 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
         .with_logins(Arc::new(logins))
         .with_presentation(presentation)
         .with_trust(trust)
-        .with_mqtt(mqtt);
+        .with_mqtt(mqtt)
+        .with_leafnodes(Arc::new(leafnodes.clone()));
     live.check_callout();
     let switched = before.options.jetstream.enabled != live.options.jetstream.enabled;
     put_in_force(server, live, &links);
@@ -103,6 +104,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
         restart_jetstream(server).await;
     }
     tell_everybody(server);
+    mqtt::review_retained(server, &before);
     Ok(digest)
 }
 
@@ -162,12 +164,10 @@ pub(crate) fn introduce(server: &Server, name: &str) -> Arc<Account> {
     account
 }
 
-/// Has connections take on the options in force; closes those above a limit.
+/// Closes the clients above a limit, and revalidates all other connections.
 pub(crate) fn tell_everybody(server: &Server) {
     send_surplus_away(server);
-    for conn in server.connections() {
-        conn.outbound.wake.notify_one();
-    }
+    login::revalidate::all(server);
 }
 
 /// Changes of TLS as lines for the log. They may also change how long a login may take.
@@ -250,9 +250,8 @@ fn write_files(server: &Server, before: &Live) {
 
 /// The youngest connections go when there are more than there may be now, on the server or in an account.
 fn send_surplus_away(server: &Server) {
-    let most = server.live.load().options.limits.max_connections;
     let mut conns = server.connections();
-    if let Some(most) = usize::try_from(most).ok().filter(|most| *most > 0) {
+    if let Some(most) = server.live.load().max_connections() {
         for conn in conns.drain(most.min(conns.len())..) {
             let reason = CloseReason::MaxConnectionsExceeded;
             send_away(&conn, &ServerError::MaximumConnections, reason);

@@ -13,7 +13,7 @@ use natterjack_jsapi::versioning::{API_LEVEL, NATS_SERVER_VERSION};
 use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_proto::Info;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::account::{Account, Accounts, SYSTEM_ACCOUNT, Traffic};
 use crate::clock;
@@ -130,6 +130,8 @@ pub(crate) struct Server {
     pub(crate) fetches: Fetches,
     /// Tells of new tokens of accounts.
     pub(crate) accounts_changed: Notify,
+    /// Changes whenever connections to other servers must be revalidated.
+    pub(crate) revalidations: watch::Sender<()>,
     /// One reload at a time.
     pub(crate) reloading: tokio::sync::Mutex<()>,
     /// Whether JetStream has been stopped for good; locked while it is being stopped.
@@ -186,6 +188,7 @@ impl Server {
             ocsp: Answers::default(),
             fetches: Fetches::default(),
             accounts_changed: Notify::new(),
+            revalidations: watch::Sender::new(()),
             reloading: tokio::sync::Mutex::default(),
             jetstream_stopped: tokio::sync::Mutex::default(),
             emptied: Notify::new(),
@@ -235,8 +238,7 @@ impl Server {
         let mut conns = self.conns.lock();
         let live = self.live.load();
         let limits = &live.options.limits;
-        let most = limits.max_connections;
-        let fits = (most == 0 || (conns.len() as u64) < most)
+        let fits = live.max_connections().is_none_or(|most| conns.len() < most)
             && self.unauthenticated.fits(conn.address.ip(), limits);
         if fits {
             conns.insert(conn.id, Arc::clone(conn));

@@ -18,6 +18,7 @@ use crate::conn::io::s2::Level;
 use crate::conn::keepalive::{Due, Keepalive};
 use crate::conn::write::{Flushed, LINE_END, Parts, Queued, SHARE_BYTES_MIN};
 use crate::conn::{CloseReason, Conn, held};
+use crate::login::revalidate::Watch;
 use crate::router::lane::{Count, Lane};
 use crate::router::message::{Routed, Via};
 
@@ -106,6 +107,8 @@ pub(crate) struct ServerLink {
     pub(crate) early_max: usize,
     /// The first line that is compressed.
     pub(crate) greeting: Vec<u8>,
+    /// Revalidates the connection after its login.
+    pub(crate) watch: Option<Watch>,
     buffer: BytesMut,
     missing: usize,
 }
@@ -137,6 +140,7 @@ impl ServerLink {
             compresses: None,
             greeting: Vec::new(),
             early_max: EARLY_BYTES_MAX,
+            watch: None,
             buffer: BytesMut::new(),
             missing: 0,
         }

@@ -94,10 +94,11 @@ pub(crate) fn changes(old: &LeafNodes, new: &LeafNodes) -> Result<Hubs, String> 
     };
     same("", "Username", user(old), user(new))?;
     let (before, after) = hidden(
-        &(&old.user, &old.users, &old.account),
-        &(&new.user, &new.users, &new.account),
+        &(&old.user, &old.users, &old.account, &old.proxied_users),
+        &(&new.user, &new.users, &new.account, &new.proxied_users),
     );
     same("", "Users", before, after)?;
+    same("", "ProxyRequired", old.proxy_required, new.proxy_required)?;
     same(
         "",
         "AuthTimeout",

@@ -1,5 +1,7 @@
 //! `leafnodes { }`: the values of its keys that are more than a word. The keys are in `table/leafnodes.rs`.
 
+use std::collections::BTreeSet;
+
 use natterjack_auth::{User, creds, nkey};
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
@@ -84,11 +86,6 @@ fn user(name: &str, value: &Value, user: &mut User, f: &mut Findings) -> bool {
                 f.error(value, "Not a valid public nkey for leafnode authorization");
             }
         }
-        "proxy_required" => {
-            if crate::table::asks(value) {
-                f.not_yet("leafnodes.authorization.proxy_required", value);
-            }
-        }
         _ => return false,
     }
     true
@@ -109,7 +106,8 @@ pub(crate) fn login(value: &Value, leafs: &mut LeafNodes, f: &mut Findings) {
                     *error = error.replace("parsing authorization", "parsing leafnode authorization");
                 }
             }
-            "users" => leafs.users = users(value, inner, f),
+            "users" => leafs.users = users(value, inner, &mut leafs.proxied_users, f),
+            "proxy_required" => leafs.proxy_required = f.flag(inner).unwrap_or(false),
             _ if user(name, inner, &mut only, f) => {}
             _ => f.unknown(name, inner),
         }
@@ -122,8 +120,8 @@ pub(crate) fn login(value: &Value, leafs: &mut LeafNodes, f: &mut Findings) {
     leafs.user = is_named.then_some(only);
 }
 
-/// Reads the list `value` of the authorization `block`.
-fn users(block: &Value, value: &Value, f: &mut Findings) -> Vec<User> {
+/// Reads the list `value` of the authorization `block`; adds those who need a trusted proxy to `proxied`.
+fn users(block: &Value, value: &Value, proxied: &mut BTreeSet<String>, f: &mut Findings) -> Vec<User> {
     let Some(items) = value.as_list() else {
         f.expected(value, "users field to be an array");
         return Vec::new();
@@ -134,10 +132,12 @@ fn users(block: &Value, value: &Value, f: &mut Findings) -> Vec<User> {
             f.expected(item, "user entry to be a map/struct");
             continue;
         };
-        let mut one = User::default();
+        let (mut one, mut needs_proxy) = (User::default(), false);
         for (name, inner) in map {
             let is_key = name.eq_ignore_ascii_case("nkey");
-            if is_key || !user(name, inner, &mut one, f) {
+            if name.eq_ignore_ascii_case("proxy_required") {
+                needs_proxy = f.flag(inner).unwrap_or(false);
+            } else if is_key || !user(name, inner, &mut one, f) {
                 f.unknown(name, inner);
             }
         }
@@ -150,6 +150,9 @@ fn users(block: &Value, value: &Value, f: &mut Findings) -> Vec<User> {
                 block,
                 format!("duplicate user {name:?} detected in leafnode authorization"),
             );
+        }
+        if needs_proxy {
+            proxied.insert(one.name.clone());
         }
         users.push(one);
     }

@@ -21,6 +21,9 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut
         match name.to_lowercase().as_str() {
             "proxies" => proxies(value, &mut logins, f),
             "authorization" => authorization(value, &mut logins, f),
+            "max_connections" | "max_conn" => {
+                logins.refuses_clients = matches!(value.kind, Kind::Integer(..=0))
+            }
             "accounts" => {
                 for (name, account) in value.as_map().into_iter().flatten() {
                     users(account, &mut logins, f);

@@ -88,8 +88,8 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             default: "",
             example: "{ user: a, password: b, account: \"$G\" }",
             reload: RESTART,
-            about: "Who may come: `user` and `password` or `nkey`, with `account`; or a list of `users` of such; and `timeout`. Without \
-                    it leaf nodes log in as clients do.",
+            about: "Who may come: `user` and `password` or `nkey`, with `account`; or a list of `users` of such; `proxy_required`, \
+                    for all or one of them; and `timeout`. Without it leaf nodes log in as clients do.",
             read: |_, value, leafs, f| read::login(value, leafs, f),
         },
         Key {

@@ -163,8 +163,8 @@ const LIMITS: &[Key<Options>] = &[
                 &b.limits.max_connections,
             )
         }),
-        about: "Connections at a time; 0 is no limit.",
-        // Negative ones are accepted by nats-server and mean no limit.
+        about: "Client connections at a time; 0 and -1 admit no client.",
+        // `Logins::refuses_clients` tells a configured 0 from the 0 of options without a limit.
         read: |_, value, o, f| {
             let most = f.integer(value).map(|n| u64::try_from(n).unwrap_or(0));
             set(&mut o.limits.max_connections, most);

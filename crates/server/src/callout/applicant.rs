@@ -4,8 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_auth::Identity;
-use natterjack_auth::jwt::callout::{Approval, Home, Question, Service, without_asking};
+use natterjack_auth::jwt::callout::{Approval, Home, Question, Service};
 use natterjack_auth::jwt::{Admission, Moment, Presented};
 use natterjack_config::Options;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
@@ -14,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::Inquiry;
 use crate::account::{GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
-use crate::conn::{Conn, named_by};
+use crate::conn::{Conn, Kind, named_by};
 use crate::live::Live;
 use crate::server::Server;
 use crate::tls::Endpoint;
@@ -65,23 +64,6 @@ pub(crate) struct Rejection {
     pub(crate) missing: Option<String>,
 }
 
-/// Gives the identity that the service in `account` has approved, and puts its version of the credentials into `connect`.
-pub(crate) fn approved(approval: &Approval, account: &str, connect: &mut Connect) -> Identity {
-    let mut identity = approval.identity.clone();
-    if identity.account == account {
-        identity.permissions = Some(Arc::new(without_asking(identity.permissions.as_deref())));
-    }
-    connect.jwt = None;
-    match &identity.user {
-        Some(name) => {
-            connect.user = Some(name.clone());
-            (connect.nkey, connect.auth_token) = (None, None);
-        }
-        None => identity.user = named_by(connect, None),
-    }
-    identity
-}
-
 /// A connection that wants to log in.
 pub(crate) struct Applicant<'a> {
     pub(crate) server: &'a Arc<Server>,
@@ -89,11 +71,8 @@ pub(crate) struct Applicant<'a> {
     pub(crate) conn: &'a Conn,
     /// The nonce that it was asked to sign.
     pub(crate) nonce: &'a str,
-    /// Its kind, as `allowed_connection_types` name it.
-    pub(crate) kind: &'static str,
     /// TLS of the port that it came by.
     pub(crate) endpoint: Option<&'a Endpoint>,
-    pub(crate) is_leaf: bool,
     /// Whether it comes through a trusted proxy.
     pub(crate) is_proxied: bool,
 }
@@ -131,7 +110,7 @@ impl Applicant<'_> {
     pub(crate) fn judge(&self, inquiry: &Inquiry, answer: Option<&[u8]>) -> Result<Approval, Rejection> {
         let question = &inquiry.question;
         let client = Presented {
-            kind: self.kind,
+            kind: self.conn.connection_type(),
             address: Some(self.conn.client().ip()),
             is_proxied: self.is_proxied,
             ..Presented::default()
@@ -167,6 +146,7 @@ impl Applicant<'_> {
         let cluster = server.cluster.get().map(|cluster| cluster.name());
         let tags = |tags: &[String]| (!tags.is_empty()).then(|| json!(tags));
         let signature = connect.sig.as_deref().filter(|text| !text.is_empty());
+        let is_leaf = self.conn.kind() == Kind::Leaf;
         let about = json!({
             "server_id": given(json!({
                 "name": server.name,
@@ -183,8 +163,8 @@ impl Applicant<'_> {
                 "name": connect.name,
                 "tags": admission.and_then(|admission| tags(&admission.tags)),
                 "name_tag": admission.map(|admission| &admission.name),
-                "kind": if self.is_leaf { "Leafnode" } else { "Client" },
-                "type": (!self.is_leaf).then(|| self.conn.client_type()),
+                "kind": if is_leaf { "Leafnode" } else { "Client" },
+                "type": (!is_leaf).then(|| self.conn.client_type()),
                 "nonce": signature.map(|_| self.nonce),
             })),
             "connect_opts": given(json!({

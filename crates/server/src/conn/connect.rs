@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use natterjack_auth::Identity;
+use natterjack_auth::access::Party;
 use natterjack_proto::{Connect, ServerError};
 
 use super::CloseReason;
@@ -58,6 +59,12 @@ impl Session {
 
     /// Gives the connection the user and permissions of `identity`.
     pub(super) fn permit(&mut self, identity: Identity) {
+        let is_system = identity.account == self.server.system_account();
+        self.party = if is_system {
+            Party::SystemClient
+        } else {
+            Party::Client
+        };
         self.permissions = identity.permissions;
         self.permitted.clear();
         self.conn.permit(identity.user, self.permissions.clone());
@@ -124,29 +131,6 @@ impl Session {
         true
     }
 
-    /// Logs a client that begins with anything but CONNECT in as `no_auth_user`, if there is one; `false` when the
-    /// connection ends. As in nats-server's `parser.go`.
-    pub(super) fn login_as_no_auth_user(&mut self) -> bool {
-        let directory = &self.live.directory;
-        if self.connected || !directory.requires_auth() || !directory.allows_anonymous() {
-            return true;
-        }
-        let identity = self.identity_without_connect();
-        let account = identity
-            .as_ref()
-            .and_then(|i| self.server.accounts.configured(&i.account));
-        let (Some(identity), Some(account)) = (identity, account) else {
-            self.refuse_credentials(&Connect::default(), CloseReason::AuthenticationFailure);
-            return false;
-        };
-        if !self.join(&account) {
-            return false;
-        }
-        self.permit(identity);
-        self.enter();
-        true
-    }
-
     /// Stops the login timeout.
     pub(super) fn enter(&mut self) {
         self.connected = true;
@@ -158,9 +142,9 @@ impl Session {
         }
     }
 
-    /// Applies the options of `connect` after the login.
-    pub(super) fn accept(&mut self, connect: Connect) {
-        self.conn.facts.lock().connect = connect.clone();
+    /// Applies the options of `connect` after the login; monitoring gets `shown` in its place.
+    pub(super) fn accept(&mut self, connect: Connect, shown: Connect) {
+        self.conn.facts.lock().connect = shown;
         self.connected = true;
         self.connect = connect;
         if !(0..=PROTOCOL_MAX).contains(&self.connect.protocol) {

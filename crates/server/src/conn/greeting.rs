@@ -56,6 +56,8 @@ impl Task {
         let session = &mut self.session;
         if let Some(deadline) = &mut session.auth_deadline {
             *deadline = clock::mono() + live.auth_timeout_ns();
+        }
+        if session.must_log_in() {
             session.slot = Some(slot);
         }
     }

@@ -84,14 +84,7 @@ impl Guest {
     /// Lets the client in, or refuses it and closes the connection.
     pub(crate) async fn log_in(&mut self, connect: Connect) -> bool {
         self.session.log_in(connect, Cause::Connect);
-        while self.session.login.is_some() {
-            let left = self.deadline().saturating_sub(clock::mono());
-            let _late = timeout(Duration::from_nanos(left), self.session.await_answer()).await;
-            self.on_time();
-            if self.session.conn.is_closed() {
-                self.session.login = None;
-            }
-        }
+        self.session.await_answer().await;
         self.session.connected && !self.session.conn.is_closed()
     }
 
@@ -122,6 +115,19 @@ impl Guest {
             ..Routed::default()
         });
         Some(subject)
+    }
+
+    /// Whether the client may publish to `subject`, after the account's mappings; logs a refusal.
+    pub(crate) fn check_publish(&mut self, subject: &[u8]) -> bool {
+        let session = &mut self.session;
+        let mapped = session.lane.mapped(subject);
+        let checked = session.check_publish(mapped.as_deref().unwrap_or(subject), None);
+        checked.map_err(|error| session.refuse(&error)).is_ok()
+    }
+
+    /// The verdict on a subscription to `subject`, without a log line.
+    pub(crate) fn verdict(&self, subject: &[u8]) -> Verdict {
+        self.session.verdict(subject, None)
     }
 
     /// Whether the client may subscribe to `subject`; logs a refusal.
@@ -178,9 +184,7 @@ impl Guest {
     pub(crate) async fn refresh(&mut self) -> bool {
         let live = Arc::clone(&self.session.live);
         self.session.refresh();
-        while self.session.login.is_some() && !self.session.conn.is_closed() {
-            self.session.await_answer().await;
-        }
+        self.session.await_answer().await;
         !Arc::ptr_eq(&live, &self.session.live)
     }
 

@@ -1,24 +1,22 @@
-//! Login: from a CONNECT to an account and permissions. Checking a hashed password or asking a service takes time. The
-//! connection's task then waits here, buffers the client's input, and handles it after the login.
+//! A client's login: runs a [`Login`] and applies its result. While that waits for a password hash, an account or an auth
+//! callout, the connection's task buffers the client's input, and handles it after the login.
 
 use std::future::pending;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_auth::jwt::callout::{Decider, Service};
-use natterjack_auth::proxy::Passage;
-use natterjack_auth::{Credentials, Directory, Identity, Login, PasswordCheck};
-use natterjack_proto::{Connect, ServerError};
+use futures_util::FutureExt as _;
+use natterjack_proto::Connect;
 use tokio::io::{Interest, Ready};
-use tokio::sync::oneshot::Receiver;
 use tokio::time::timeout;
 
 use super::CloseReason;
+use super::limits::LoginEnd;
 use super::session::Session;
 use super::task::Task;
-use crate::callout::Inquiry;
-use crate::operator::Fetched;
-use crate::{clock, log, system};
+use crate::login::{Admitted, Denied, Login};
+use crate::{clock, log};
 
 /// Room made for each read while a login waits, bytes.
 const PARKED_READ_BYTES: usize = 4 * 1024;
@@ -36,258 +34,135 @@ pub(super) enum Cause {
     Reload,
 }
 
-/// The party that decides about a client.
-#[derive(Debug)]
-pub(super) enum Asked {
-    /// A thread that checks its password.
-    Password(Receiver<Option<Identity>>, PasswordCheck),
-    /// A service.
-    Service(Inquiry),
-    /// A client with the token of its account.
-    Account(Fetched),
-}
-
-/// Answer about a client.
-enum Answer {
-    /// The identity that its password proves, if it is right; `Err` when the check did not run.
-    Password(Result<Option<Identity>, ()>),
-    /// The service's answer, if it came in time.
-    Service(Option<Vec<u8>>),
-    /// The account's token is here now, or no server has it.
-    Account,
-}
-
-impl Asked {
-    async fn answer(&mut self) -> Answer {
-        match self {
-            Self::Password(answer, _) => Answer::Password(answer.await.map_err(|_| ())),
-            Self::Service(inquiry) => Answer::Service(inquiry.answer().await),
-            Self::Account(fetched) => {
-                let _end = fetched.wait_for(Option::is_some).await;
-                Answer::Account
-            }
-        }
-    }
-}
-
-/// A login that waits for its answer. Dropping it cancels the request.
-#[derive(Debug)]
-pub(super) struct PendingLogin {
-    connect: Connect,
+/// A login that has ended.
+pub(super) struct Outcome {
+    login: Login,
     cause: Cause,
-    asked: Asked,
+    result: Result<Admitted, Denied>,
+}
+
+/// A login that waits. Dropping it cancels its requests.
+pub(super) struct PendingLogin {
+    outcome: Pin<Box<dyn Future<Output = Box<Outcome>> + Send + Sync>>,
     /// Whether the client has said that it sends no more.
     input_ended: bool,
 }
 
-impl PendingLogin {
-    pub(super) const fn new(connect: Connect, cause: Cause, asked: Asked) -> Self {
-        Self {
-            connect,
-            cause,
-            asked,
-            input_ended: false,
-        }
+impl std::fmt::Debug for PendingLogin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PendingLogin").finish_non_exhaustive()
     }
 }
 
 /// An event that ends or interrupts the wait for a login.
 enum Event {
-    Answer(Answer),
+    Ended(Box<Outcome>),
     Socket(std::io::Result<Ready>),
     Woken,
 }
 
+/// Whether both are the same JWT or approval.
+fn is_same<T>(a: Option<&Arc<T>>, b: Option<&Arc<T>>) -> bool {
+    a.zip(b).is_some_and(|(a, b)| Arc::ptr_eq(a, b))
+}
+
 impl Session {
-    /// Asks who presents the credentials of `connect`. Either the login is over when this returns, or it waits in
-    /// `self.login`.
-    pub(super) fn log_in(&mut self, mut connect: Connect, cause: Cause) {
-        if !self.passes(&connect) {
-            return self.refuse_credentials(&connect, CloseReason::ProxyNotTrusted);
+    /// Logs in with the credentials of `connect`. Either the login is over when this returns, or it waits in `self.login`.
+    pub(super) fn log_in(&mut self, connect: Connect, cause: Cause) {
+        let mut login = Login::new(&self.server, &self.conn, connect, &self.nonce);
+        login.evidence = self.evidence.take().map(|known| *known).unwrap_or_default();
+        login.is_revalidation = cause == Cause::Reload;
+        if !login.is_revalidation {
+            login.evidence.reset();
         }
-        if let Some(trust) = self.live.trust.clone() {
-            return self.log_in_by_token(&trust, connect, cause);
-        }
-        let is_named = self.name_by_certificate(&mut connect);
-        let credentials = Credentials {
-            user: connect.user.as_deref(),
-            password: connect.pass.as_deref(),
-            token: connect.auth_token.as_deref(),
-            nkey: connect.nkey.as_deref().filter(|key| !key.is_empty()),
-            signature: connect.sig.as_deref(),
-            nonce: &self.nonce,
-            other: connect.jwt.is_some(),
-        };
-        let directory = self.directory();
-        let user = directory.named(&credentials).filter(|_| is_named);
-        if directory.requires_auth() && !self.passage.is_trusted() && self.live.needs_proxy(user) {
-            tracing::debug!("{} - proxy connection required", self.conn.label());
-            return self.refuse_credentials(&connect, CloseReason::ProxyRequired);
-        }
-        let decider = self
-            .live
-            .logins
-            .callout
-            .as_ref()
-            .map(|callout| callout.decider(user));
-        let login = match decider {
-            Some(Decider::Service) => Login::Refused,
-            _ if !is_named => Login::Refused,
-            _ => directory.login(&credentials, self.conn.connection_type()),
-        };
-        let identity = match login {
-            Login::Admitted(identity) => Some(identity),
-            Login::Password(check) => {
-                let proven = self.proven.as_ref().and_then(|proven| check.answered_by(proven));
-                if proven.is_none() {
-                    let answer = self.server.password_checks.submit(check.clone());
-                    let asked = Asked::Password(answer, check);
-                    self.login = Some(Box::new(PendingLogin::new(connect, cause, asked)));
-                    return;
-                }
-                proven
+        // From here on the login keeps the deadline: an auth callout's timeout replaces it.
+        let deadline = self.auth_deadline.take();
+        let mut outcome = Box::pin(async move {
+            let result = login.run(deadline).await;
+            Box::new(Outcome { login, cause, result })
+        });
+        match outcome.as_mut().now_or_never() {
+            Some(outcome) => self.finish_login(*outcome),
+            None => {
+                self.login = Some(PendingLogin {
+                    outcome,
+                    input_ended: false,
+                });
             }
-            _ => None,
-        };
-        self.finish_unless_asked(connect, cause, identity, decider);
-    }
-
-    /// Notes the proxy that the client comes through; `false` when that is not trusted.
-    fn passes(&mut self, connect: &Connect) -> bool {
-        let proxies = &self.live.logins.proxies;
-        self.passage = proxies.passage(&self.nonce, connect.proxy_sig.as_deref());
-        let is_untrusted = self.passage == Passage::Untrusted;
-        if is_untrusted {
-            tracing::debug!("{} - proxy is not trusted", self.conn.label());
-        } else if let Passage::Trusted(key) = &self.passage {
-            self.conn.facts.lock().proxy = Some(key.clone());
-        }
-        !is_untrusted
-    }
-
-    /// Ends a login that the directory has decided as `identity`, or leaves it to the service if that decides about this
-    /// client.
-    fn finish_unless_asked(
-        &mut self,
-        connect: Connect,
-        cause: Cause,
-        identity: Option<Identity>,
-        decider: Option<Decider>,
-    ) {
-        let callout = self.live.logins.callout.clone();
-        match (callout, decider) {
-            (Some(callout), Some(Decider::Service | Decider::DirectoryFirst)) if identity.is_none() => {
-                self.ask_service(Service::Configured(callout), None, connect, cause);
-            }
-            (Some(callout), _) => {
-                let is_refused = identity.is_none();
-                let identity = identity.map(|identity| callout.kept_from_asking(identity));
-                self.finish_login(connect, cause, identity);
-                if is_refused {
-                    let reason = CloseReason::AuthenticationFailure.text();
-                    system::on_refused_by(&self.server, &self.conn, &callout.account, reason);
-                }
-            }
-            _ => self.finish_login(connect, cause, identity),
         }
     }
 
-    /// Asks the service about a client that skips CONNECT and begins with `next`, if the service decides about every client.
-    pub(super) fn ask_about_silent(&mut self, next: u8) {
-        if self.connected || next.eq_ignore_ascii_case(&b'C') || self.login.is_some() {
-            return;
-        }
-        if self.live.logins.callout.is_some() && self.live.directory.allows_anonymous() {
+    /// Logs a client in as `no_auth_user`, if there is one and the client skips CONNECT: its first byte is `next`.
+    pub(super) fn log_in_without_connect(&mut self, next: u8) {
+        let skips = !self.connected && !next.eq_ignore_ascii_case(&b'C') && self.login.is_none();
+        if skips && self.live.users().allows_anonymous() {
             self.log_in(Connect::default(), Cause::Silence);
         }
     }
 
-    /// Restarts a waiting login after the directory has changed. A login that waits for its account goes on waiting: another
-    /// account may have come first.
-    pub(super) fn restart_login(&mut self) {
-        let restarts = |login: &mut Box<PendingLogin>| !matches!(login.asked, Asked::Account(_));
-        if let Some(login) = self.login.take_if(restarts) {
-            self.log_in(login.connect, login.cause);
-        }
-    }
-
-    /// Waits for the answer to a login.
+    /// Waits for the end of a pending login.
     pub(super) async fn await_answer(&mut self) {
         if let Some(login) = &mut self.login {
-            let answer = login.asked.answer().await;
-            self.on_login_answer(answer);
+            let outcome = login.outcome.as_mut().await;
+            self.finish_login(*outcome);
         }
     }
 
-    /// Users and tokens that this client may come with.
-    pub(super) fn directory(&self) -> &Directory {
-        self.live.directory_of(&self.conn)
-    }
-
-    fn on_login_answer(&mut self, answer: Answer) {
-        let Some(login) = self.login.take() else { return };
-        let PendingLogin {
-            connect,
-            cause,
-            asked,
-            ..
-        } = *login;
-        match (answer, asked) {
-            (Answer::Password(Ok(identity)), Asked::Password(_, check)) => {
-                let mut decider = None;
-                if identity.is_some() {
-                    self.proven = Some(Box::new(check));
-                } else if let Some(callout) = &self.live.logins.callout {
-                    decider = Some(callout.decider(self.directory().user(connect.user.as_deref())));
-                }
-                self.finish_unless_asked(connect, cause, identity, decider);
+    fn finish_login(&mut self, outcome: Outcome) {
+        let Outcome { login, cause, result } = outcome;
+        self.login = None;
+        match result {
+            Ok(admitted) => self.admit(login, cause, admitted),
+            Err(denied) if denied.is_violation() => {
+                self.refuse_credentials(&login.credentials(), denied.reason);
+                denied.notify_callout(&self.server, &self.conn);
             }
-            (Answer::Service(answer), Asked::Service(inquiry)) => {
-                self.on_service_answer(&inquiry, answer.as_deref(), connect, cause);
-            }
-            (Answer::Account, _) => {
-                self.refresh();
-                self.log_in(connect, cause);
-            }
-            _ => self.end(
-                Some(&ServerError::AuthenticationTimeout),
-                CloseReason::AuthenticationTimeout,
-            ),
+            Err(denied) => self.end(denied.error.as_ref(), denied.reason),
         }
     }
 
-    /// Lets the client in as `identity`, or refuses it: every login ends here.
-    pub(super) fn finish_login(&mut self, connect: Connect, cause: Cause, identity: Option<Identity>) {
-        // Old clients may name an account in CONNECT; nats-server refuses that today.
-        let identity = identity.filter(|_| connect.account.is_empty() && !connect.new_account);
-        let account = identity
-            .as_ref()
-            .and_then(|i| self.server.accounts.configured(&i.account));
-        let (Some(identity), Some(account)) = (identity, account) else {
-            self.refuse_credentials(&connect, CloseReason::AuthenticationFailure);
-            return;
-        };
+    fn admit(&mut self, login: Login, cause: Cause, admitted: Admitted) {
+        let Admitted { grant, account } = admitted;
+        let shown = login.shown(&grant);
+        // Most clients have no evidence worth the memory.
+        let is_kept =
+            grant.admission.is_some() || grant.approval.is_some() || login.evidence.password.is_some();
+        self.evidence = is_kept.then(|| Box::new(login.evidence));
+        {
+            let mut facts = self.conn.facts.lock();
+            if is_same(facts.admission.as_ref(), grant.admission.as_ref())
+                || is_same(facts.approval.as_ref(), grant.approval.as_ref())
+            {
+                return;
+            }
+            facts.admission.clone_from(&grant.admission);
+            facts.approval.clone_from(&grant.approval);
+        }
+        self.login_end = grant.expires().map(LoginEnd::at);
+        self.admission = grant.admission;
         if !self.join(&account) {
             return;
         }
-        let named = match &self.admission {
-            Some(admission) => log::client::identity_by_token(&connect, admission),
-            None => log::client::identity(&connect, &account.name, identity.user.as_deref()),
-        };
-        if !self.conn.is_mqtt() {
-            self.conn.identify(named);
+        if !self.conn.is_mqtt() && cause != Cause::Silence {
+            self.conn.identify(match &self.admission {
+                Some(admission) => log::client::identity_by_token(&shown, admission),
+                None => log::client::identity(&shown, &account.name, grant.identity.user.as_deref()),
+            });
         }
-        self.permit(identity);
+        self.permit(grant.identity);
         match cause {
-            Cause::Connect => self.accept(connect),
+            Cause::Connect => self.accept(login.presented, shown),
             Cause::Silence => self.enter(),
             Cause::Reload => self.review_subscriptions(),
+        }
+        if self.admission.is_some() {
+            self.keep_to_limits();
         }
     }
 }
 
 impl Task {
-    /// Waits for the answer to a login, until the client goes, the authentication timeout, or something else to do.
+    /// Waits for the answer to a login, until the client goes or there is something else to do.
     pub(super) async fn await_login(&mut self) {
         let conn = Arc::clone(&self.session.conn);
         let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
@@ -306,14 +181,14 @@ impl Task {
         };
         let event = async {
             tokio::select! {
-                answer = login.asked.answer() => Event::Answer(answer),
+                outcome = login.outcome.as_mut() => Event::Ended(outcome),
                 ready = socket => Event::Socket(ready),
                 () = conn.outbound.wake.notified() => Event::Woken,
             }
         };
         match timeout(wait, event).await {
-            Ok(Event::Answer(answer)) => {
-                self.session.on_login_answer(answer);
+            Ok(Event::Ended(outcome)) => {
+                self.session.finish_login(*outcome);
                 self.parse_carry();
                 self.finish_round().await;
             }

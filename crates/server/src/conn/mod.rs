@@ -1,8 +1,6 @@
 //! A client connection as other tasks see it: its output, subscriptions and permissions. Its own task is in `task.rs`; nothing
 //! here waits.
 
-mod callout;
-mod certificate;
 mod chunks;
 pub(crate) mod close;
 mod connect;
@@ -14,6 +12,7 @@ pub(crate) mod guest;
 pub(crate) mod held;
 pub(crate) mod io;
 pub(crate) mod keepalive;
+mod limits;
 mod login;
 mod parts;
 mod publish;
@@ -23,7 +22,6 @@ mod session;
 mod spare;
 mod subscribe;
 mod task;
-mod token;
 pub(crate) mod write;
 
 use std::collections::HashMap;
@@ -32,9 +30,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use natterjack_auth::Permissions;
+use natterjack_auth::access::{Action, Party, decide};
 use natterjack_auth::jwt::Admission;
 use natterjack_auth::jwt::callout::Approval;
-use natterjack_auth::{Operation, Permissions, authorize};
 use natterjack_jsapi::GoTime;
 use natterjack_proto::{Connect, Info};
 use parking_lot::Mutex;
@@ -281,11 +280,15 @@ impl Conn {
 
     /// The kind of connection, as users' `allowed_connection_types` name it.
     pub(crate) fn connection_type(&self) -> &'static str {
-        match (self.is_mqtt(), self.io.websocket().is_some()) {
-            (true, false) => "MQTT",
-            (true, true) => "MQTT_WS",
-            (false, true) => "WEBSOCKET",
-            (false, false) => "STANDARD",
+        match (self.kind, self.io.websocket().is_some()) {
+            (Kind::Client, false) => "STANDARD",
+            (Kind::Client, true) => "WEBSOCKET",
+            (Kind::Mqtt, false) => "MQTT",
+            (Kind::Mqtt, true) => "MQTT_WS",
+            (Kind::Leaf, false) => "LEAFNODE",
+            (Kind::Leaf, true) => "LEAFNODE_WS",
+            (Kind::Route, _) => "ROUTE",
+            (Kind::Gateway, _) => "GATEWAY",
         }
     }
 
@@ -352,10 +355,14 @@ impl Conn {
         (facts.user, facts.permissions) = (user, permissions);
     }
 
-    /// Whether a message on `subject` may reach its subscription in `queue`.
-    pub(crate) fn may_receive(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    /// Whether a message that is routed on `to` and shown as `subject` may reach the client's subscription in `queue`. The two
+    /// differ for a consumer's delivery; denying either hides it.
+    pub(crate) fn may_receive(&self, to: &[u8], subject: &[u8], queue: Option<&[u8]>) -> bool {
         let facts = self.facts.lock();
-        authorize(facts.permissions.as_deref(), Operation::Receive, subject, queue).is_allowed()
+        let permissions = facts.permissions.as_deref();
+        let allows =
+            |subject| decide(Party::Client, permissions, Action::Deliver, subject, queue).is_allowed();
+        allows(to) && (to == subject || allows(subject))
     }
 
     /// Notes a request that was delivered to it, which it may answer.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use natterjack_auth::{Operation, Verdict, authorize};
+use natterjack_auth::Verdict;
+use natterjack_auth::access::{Action, decide};
 use natterjack_proto::{Publish, ServerError};
 use natterjack_subject::is_valid_publish;
 
@@ -79,7 +80,7 @@ impl Session {
         }
         let permissions = self.permissions.as_deref();
         match reply {
-            Some(reply) if !authorize(permissions, Operation::Reply, reply, None).is_allowed() => {
+            Some(reply) if !decide(self.party, permissions, Action::Reply, reply, None).is_allowed() => {
                 Err(ServerError::PublishReplyDenied {
                     reply: reply.to_vec(),
                 })
@@ -108,7 +109,8 @@ impl Session {
     }
 
     fn may_publish(&mut self, subject: &[u8]) -> bool {
-        let ask = |permissions| authorize(permissions, Operation::Publish, subject, None);
+        let party = self.party;
+        let ask = |permissions| decide(party, permissions, Action::Publish, subject, None);
         let verdict = match (&self.permissions, self.permitted.get(subject)) {
             (None, _) => ask(None),
             (_, Some(verdict)) => *verdict,

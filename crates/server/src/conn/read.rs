@@ -141,7 +141,7 @@ impl Task {
 
     /// Limits the bytes of a client before its CONNECT was accepted.
     fn count_early(&mut self, n: usize) {
-        if self.session.auth_deadline.is_none() {
+        if !self.session.must_log_in() {
             return;
         }
         self.session.early_bytes += n;
@@ -195,9 +195,9 @@ impl Task {
     /// Whether the next operation, which begins with `next`, must wait: for a login, or because the last ones had so many receivers that others are
     /// due.
     fn pauses(&mut self, next: u8) -> bool {
-        self.session.ask_about_silent(next);
+        self.session.log_in_without_connect(next);
         self.interrupted = self.session.lane.sent.messages >= DELIVERIES_MAX;
-        self.interrupted || self.session.login.is_some()
+        self.interrupted || self.session.login.is_some() || self.session.conn.is_closed()
     }
 
     /// Length of the proxy's header that `bytes` begin with; `None` until that is whole, or when it makes no sense.

@@ -17,34 +17,35 @@ impl Session {
             return;
         }
         self.live = self.server.live_for(&self.conn);
-        if let (Some(endpoint), Some(tls)) = (self.live.endpoint_of(&self.conn), self.conn.io.tls())
-            && !endpoint.accepts(tls.peer.as_ref())
-        {
-            self.conn.close(CloseReason::TlsHandshakeFailure);
-            return;
-        }
         let limits = &self.live.options.limits;
         let now = clock::mono();
         self.keepalive
             .adjust(now, limits.ping_interval_ns, limits.ping_max);
         self.parser.max_control_line = limits.max_control_line_bytes;
         self.parser.max_payload = Some(self.max_payload());
-        if self.connected {
-            // A login that waits asks again by itself.
-            if self.login.is_none() {
-                self.log_in(self.connect.clone(), Cause::Reload);
-            }
-        } else if self.live.is_locked() {
+        if self.login.is_some() {
+            // It reads the configuration again before it ends.
+        } else if self.connected {
+            self.log_in(self.connect.clone(), Cause::Reload);
+        } else if !self.is_pinned() {
+            self.conn.close(CloseReason::TlsHandshakeFailure);
+        } else if self.live.requires_auth() || self.conn.is_mqtt() {
             self.auth_deadline
                 .get_or_insert_with(|| now + self.live.auth_timeout_ns());
         } else {
             self.auth_deadline = None;
-            self.permissions
-                .clone_from(&self.live.directory.default_permissions);
+            self.permissions = self.live.users().default_permissions();
             self.permitted.clear();
+            self.conn.permit(None, self.permissions.clone());
+            self.review_subscriptions();
         }
-        self.restart_login();
         self.lane.flush();
+    }
+
+    /// Whether `pinned_certs` admit a client that has not logged in; a server without users lets it work all the same.
+    fn is_pinned(&self) -> bool {
+        let tls = self.live.endpoint_of(&self.conn).zip(self.conn.io.tls());
+        tls.is_none_or(|(endpoint, tls)| endpoint.accepts(tls.peer.as_ref()))
     }
 
     /// Ends subscriptions that are not allowed any more.

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use natterjack_auth::access::Party;
 use natterjack_auth::jwt::Admission;
-use natterjack_auth::proxy::Passage;
-use natterjack_auth::{PasswordCheck, Permissions, Verdict};
+use natterjack_auth::listener::Evidence;
+use natterjack_auth::{Permissions, Verdict};
 use natterjack_proto::{ClientOp, ClientParser, Connect, ParseError, ServerError, encode};
 
 use super::keepalive::Keepalive;
+use super::limits::LoginEnd;
 use super::login::PendingLogin;
-use super::token::LoginEnd;
 use super::{CloseReason, Conn};
 use crate::live::Live;
 use crate::router::lane::{Count, Lane};
@@ -33,6 +34,7 @@ pub(super) struct Session {
     pub(super) connect: Connect,
     /// Whether a CONNECT was accepted.
     pub(super) connected: bool,
+    pub(super) party: Party,
     pub(super) permissions: Option<Arc<Permissions>>,
     pub(super) permitted: HashMap<Box<[u8]>, Verdict>,
     pub(super) keepalive: Keepalive,
@@ -45,15 +47,11 @@ pub(super) struct Session {
     /// Counts it among the unauthenticated connections.
     pub(super) slot: Option<Slot>,
     /// A login that waits for an answer; the session reads no operation before it comes.
-    pub(super) login: Option<Box<PendingLogin>>,
-    /// Hash of the password it logged in with, which need not be checked again.
-    pub(super) proven: Option<Box<PasswordCheck>>,
+    pub(super) login: Option<PendingLogin>,
+    /// Results of its login that a revalidation need not repeat.
+    pub(super) evidence: Option<Box<Evidence>>,
     /// Permissions from its token, if it logged in with one.
     pub(super) admission: Option<Arc<Admission>>,
-    /// The account whose token this session requested last.
-    pub(super) fetched: Option<String>,
-    /// Whether it connected directly or through a proxy.
-    pub(super) passage: Passage,
     /// When its token expires.
     pub(super) login_end: Option<LoginEnd>,
     /// Nonce that the client signs; empty when no user has a key.
@@ -80,19 +78,18 @@ impl Session {
             },
             connect: Connect::default(),
             connected: false,
-            permissions: live.directory.default_permissions.clone(),
+            party: Party::Client,
+            permissions: live.users().default_permissions(),
             permitted: HashMap::new(),
             keepalive: Keepalive::before_login(now, limits.ping_interval_ns, limits.ping_max),
-            auth_deadline: locked.then(|| now + live.auth_timeout_ns()),
+            auth_deadline: live.requires_auth().then(|| now + live.auth_timeout_ns()),
             ponged: false,
             count: Count::default(),
             early_bytes: 0,
             slot: locked.then(|| Slot::take(server, conn.address.ip())),
             login: None,
-            proven: None,
+            evidence: None,
             admission: None,
-            fetched: None,
-            passage: Passage::default(),
             login_end: None,
             nonce: if nonce {
                 natterjack_auth::nkey::nonce(rand::random())
@@ -163,11 +160,8 @@ impl Session {
 
     /// Closes the connection of a client whose `bytes` do not parse.
     pub(super) fn on_parse_error(&mut self, error: &ParseError, bytes: &[u8]) {
-        if !self.login_as_no_auth_user() {
-            return;
-        }
         // A client that did not begin with CONNECT gets no text for its error.
-        if self.auth_deadline.is_some() && !matches!(bytes, [b'c' | b'C', ..]) {
+        if self.must_log_in() && !matches!(bytes, [b'c' | b'C', ..]) {
             return self.lock_out();
         }
         let reason = match error.reply() {
@@ -185,6 +179,11 @@ impl Session {
             tracing::error!("{label} - {text}");
         }
         self.end(error.reply().as_ref(), reason);
+    }
+
+    /// Whether the client has yet to present credentials, and cannot do without.
+    pub(super) fn must_log_in(&self) -> bool {
+        !self.connected && self.live.is_locked()
     }
 
     /// Whether the client must log in first; closes the connection if it sent another operation.
@@ -210,9 +209,7 @@ impl Session {
         if log::traces() {
             self.trace_in(op);
         }
-        if self.is_locked_out(op)
-            || (!matches!(op, ClientOp::Connect { .. }) && !self.login_as_no_auth_user())
-        {
+        if self.is_locked_out(op) {
             return;
         }
         match op {

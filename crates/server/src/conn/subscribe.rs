@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_auth::{Operation, Verdict, authorize};
+use natterjack_auth::Verdict;
+use natterjack_auth::access::{Action, decide};
 use natterjack_proto::ServerError;
 use natterjack_subject::{is_valid_subject, token_count};
 
@@ -59,7 +60,13 @@ impl Session {
 
     /// Whether the client's permissions let it subscribe.
     pub(super) fn verdict(&self, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
-        authorize(self.permissions.as_deref(), Operation::Subscribe, subject, queue)
+        decide(
+            self.party,
+            self.permissions.as_deref(),
+            Action::Subscribe,
+            subject,
+            queue,
+        )
     }
 
     pub(super) fn on_unsub(&mut self, sid: &[u8], max: Option<u64>) {

@@ -100,12 +100,15 @@ impl Task {
                     () = conn.outbound.wake.notified() => None,
                 }
             };
-            match timeout(wait, ready).await {
+            let event = timeout(wait, ready).await;
+            // First, so that no operation that was sent after a reload runs with the former permissions.
+            self.session.refresh();
+            match event {
+                _ if conn.is_closed() || self.session.login.is_some() => {}
                 Ok(Some(Ok(ready))) => self.on_ready(ready).await,
                 Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
                 Ok(None) | Err(_) => {}
             }
-            self.session.refresh();
             self.on_time();
         }
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_auth::password;
 use natterjack_proto::encode;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
@@ -16,6 +15,7 @@ use super::{Gateways, Inbound, log_end};
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::listen::{Incoming, Listener};
+use crate::login::revalidate::admit_server;
 use crate::peers::shared_port;
 use crate::remote::{self, Lanes};
 use crate::router::lane::Lane;
@@ -130,7 +130,7 @@ async fn shake(
         match link.hear(deadline, &late).await? {
             Heard::Connect(json) if !is_admitted => {
                 let connect = RouteConnect::parse(&json).map_err(|_| violation())?;
-                check(gateways, link, &connect)?;
+                Box::pin(check(server, gateways, link, &connect)).await?;
                 is_admitted = true;
                 // The INFO of a large cluster is long.
                 link.early_max = after_login;
@@ -155,22 +155,18 @@ async fn shake(
 }
 
 /// Refuses connections that are not from an allowed cluster.
-fn check(gateways: &Gateways, link: &ServerLink, connect: &RouteConnect) -> Result<(), Refused> {
+async fn check(
+    server: &Arc<Server>,
+    gateways: &Gateways,
+    link: &mut ServerLink,
+    connect: &RouteConnect,
+) -> Result<(), Refused> {
     if !connect.lang.is_empty() || connect.gateway.is_empty() {
         let text = "attempted to connect to gateway port";
         return Err(Refused::saying(text, CloseReason::IncorrectPort));
     }
     let options = &gateways.options;
-    let proves =
-        |wanted: Option<&str>, given: &str| wanted.is_none_or(|wanted| password::matches(wanted, given));
-    let secret = options.password.as_ref().map(|secret| secret.expose());
-    let knows_password = proves(options.user.as_deref(), &connect.user) & proves(secret, &connect.pass);
-    if !gateways.is_known_by_certificate(link).unwrap_or(knows_password) {
-        return Err(Refused::saying(
-            "Authorization Violation",
-            CloseReason::AuthenticationFailure,
-        ));
-    }
+    admit_server(server, link, connect).await?;
     let is_other = *connect.gateway != *gateways.name();
     if !is_other || (options.reject_unknown && !gateways.is_configured(&connect.gateway)) {
         let name = quote(connect.gateway.as_bytes());

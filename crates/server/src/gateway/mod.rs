@@ -88,6 +88,13 @@ pub(crate) struct Gateways {
     changed: Notify,
 }
 
+impl Encryption {
+    /// TLS of connections that this server makes to `cluster`.
+    fn of_cluster(&self, cluster: &str) -> Option<&Arc<Endpoint>> {
+        self.to.get(cluster).or(self.all.as_ref())
+    }
+}
+
 /// Sets up the gateways of `server` from `options`. Call it before the first subscription.
 pub(crate) fn join(server: &Server, options: gateways::Gateways, tls: Encryption) {
     let (cluster, own) = (hash(&options.name), hash(&server.id));

@@ -18,6 +18,7 @@ use super::replies::hash;
 use super::{Gateways, log_end};
 use crate::clock;
 use crate::conn::CloseReason;
+use crate::login::revalidate::Watch;
 use crate::remote::{self, RemoteSubs};
 use crate::router::lane::Lane;
 use crate::router::sub::{Sub, Target};
@@ -63,6 +64,10 @@ pub(super) async fn serve(
     let id = &info.server_id;
     tracing::info!("{label} - Outbound gateway connection to {cluster:?} ({id}) registered");
     link.deadline = None;
+    let (all, name) = (Arc::clone(gateways), cluster.to_owned());
+    link.watch = Watch::dialled(server, &link.conn, move || {
+        Some(all.tls.load().of_cluster(&name)?.options.pinned.clone())
+    });
     link.conn.facts.lock().connect.name.clone_from(id);
     let gateway = Arc::new(Gateway {
         conn: Arc::clone(&link.conn),
@@ -103,7 +108,7 @@ async fn shake(
 ) -> Result<RouteInfo, Refused> {
     let options = &gateways.options;
     let tls = gateways.tls.load_full();
-    let endpoint = tls.to.get(cluster).or(tls.all.as_ref());
+    let endpoint = tls.of_cluster(cluster);
     let name = gateways.known.lock().host_name(cluster);
     let is_address = url.host.parse::<std::net::IpAddr>().is_ok();
     let host = name.filter(|_| is_address).unwrap_or_else(|| url.host.clone());

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::Gateways;
 use crate::conn::{CloseReason, Kind};
 use crate::remote::opened;
-use crate::route::secure::admits;
 use crate::server::Server;
 use crate::server_link::{Refused, ServerLink};
 use crate::tls::Endpoint;
@@ -63,13 +62,5 @@ impl Gateways {
         })?;
         link.conn.io.encrypt(session, false);
         Ok(())
-    }
-
-    /// Whether the certificate of an inbound cluster admits it; `None` if certificates do not decide.
-    pub(super) fn is_known_by_certificate(&self, link: &ServerLink) -> Option<bool> {
-        let tls = self.tls.load();
-        let remotes = self.options.remotes.iter().flat_map(|remote| &remote.urls);
-        let urls: Vec<_> = remotes.cloned().collect();
-        admits(tls.all.as_ref()?, &link.conn, &urls, self.options.user.as_deref())
     }
 }

@@ -5,23 +5,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_auth::SubjectRules;
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::version;
 use natterjack_config::tls::Handshake;
+use natterjack_proto::Connect;
 use natterjack_proto::leaf::{LeafConnect, LeafInfo};
 use natterjack_proto::quote::quote;
 use tokio::time::timeout;
 
 use super::errors::SAME_CLUSTER;
-use super::login;
-use super::rules::{Rules, told};
+use super::rules::Rules;
 use super::task::{self, Terms, opened};
-use super::{LeafNodes, compression, token};
+use super::{LeafNodes, compression};
 use crate::account::Account;
 use crate::conn::CloseReason;
 use crate::conn::io::Io;
 use crate::listen::{Incoming, Listener};
+use crate::login::revalidate::Watch;
+use crate::login::{Admitted, Denied, Login};
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink};
 use crate::spawn::contained;
@@ -69,14 +70,8 @@ async fn serve(server: Arc<Server>, leafs: Arc<LeafNodes>, io: Io, address: Sock
     let terms = Box::pin(shake(&server, &leafs, &mut link, &nonce)).await;
     drop(slot);
     match terms {
-        Ok(terms) => {
-            let conn = Arc::clone(&link.conn);
-            // Boxed: a connection holds no memory for these futures before its login.
-            tokio::select! {
-                _ended = Box::pin(task::run(Arc::clone(&server), leafs, link, terms, None)) => {}
-                _never = Box::pin(token::watch(&server, &conn, &nonce)) => {}
-            }
-        }
+        // Boxed: a connection holds no memory for this future before its login.
+        Ok(terms) => drop(Box::pin(task::run(server, leafs, link, terms, None)).await),
         Err(refused) => {
             link.refuse(refused);
             task::log_end(&link.conn, None);
@@ -225,54 +220,72 @@ fn is_full(server: &Server, account: &Account) -> bool {
     most.is_some_and(|most| held() >= most)
 }
 
+/// The credentials in the `CONNECT` of a leaf node.
+fn credentials(connect: &LeafConnect) -> Connect {
+    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    Connect {
+        user: given(&connect.user),
+        pass: given(&connect.pass),
+        auth_token: given(&connect.auth_token),
+        nkey: given(&connect.nkey),
+        sig: given(&connect.sig),
+        jwt: given(&connect.jwt),
+        proxy_sig: given(&connect.proxy_sig),
+        name: connect.name.clone(),
+        version: connect.version.clone(),
+        ..Connect::default()
+    }
+}
+
+/// Reports a failed login to the log, the leaf node and the system account.
+fn refuse(server: &Arc<Server>, link: &ServerLink, client: Connect, denied: &Denied) -> Refused {
+    let conn = &link.conn;
+    let who = log::client::credentials(&client);
+    tracing::error!("{} - authentication error{who}", conn.label());
+    conn.facts.lock().connect = client;
+    link.say(b"-ERR 'Authorization Violation'\r\n");
+    denied.notify_callout(server, conn);
+    system::on_refused(server, conn, denied.reason);
+    system::on_stranger_gone(server, conn, denied.reason);
+    Refused::silently(denied.reason)
+}
+
 /// Logs the leaf node in to its user's account, and sends it its permissions.
 async fn enter(
     server: &Arc<Server>,
     leafs: &LeafNodes,
-    link: &ServerLink,
+    link: &mut ServerLink,
     connect: &LeafConnect,
     mut info: LeafInfo,
 ) -> Result<Terms, Refused> {
-    let conn = &link.conn;
-    let mut client = login::as_client(connect);
-    let identity = login::identity(server, leafs, conn, &mut client, &info.nonce).await;
-    let account = identity
-        .as_ref()
-        .and_then(|i| server.accounts.configured(&i.account));
-    let (Some(identity), Some(account)) = (identity, account) else {
-        let who = log::client::credentials(&client);
-        tracing::error!("{} - authentication error{who}", conn.label());
-        conn.facts.lock().connect = client;
-        link.say(b"-ERR 'Authorization Violation'\r\n");
-        system::on_refused(server, conn, CloseReason::AuthenticationFailure);
-        system::on_stranger_gone(server, conn, CloseReason::AuthenticationFailure);
-        return Err(Refused::silently(CloseReason::AuthenticationFailure));
+    let mut login = Login::new(server, &link.conn, credentials(connect), &info.nonce);
+    let Admitted { grant, account } = match login.run(None).await {
+        Ok(admitted) => admitted,
+        Err(denied) => return Err(refuse(server, link, login.credentials(), &denied)),
     };
     if is_full(server, &account) {
         let text = "maximum account active connections exceeded";
         return Err(Refused::saying(text, CloseReason::MaxAccountConnectionsExceeded));
     }
-    let (publish, subscribe) = match &identity.permissions {
-        Some(permissions) => (permissions.publish.clone(), permissions.subscribe.clone()),
-        None => (SubjectRules::default(), SubjectRules::default()),
-    };
+    let rules = Rules::new(grant.identity.permissions.as_deref().cloned().unwrap_or_default());
     info.nonce.clear();
     info.compression.clear();
     info.connect_info = true;
     info.remote_account = account.name.to_string();
     info.acc_is_sys = *account.name == *server.system_account();
-    (info.import, info.export) = (told(&subscribe), told(&publish));
+    (info.import, info.export) = rules.encode();
+    info.nj_queue_permissions = rules.has_queue_entries();
     tell(link, &info);
-    let may_answer = identity
-        .permissions
-        .as_ref()
-        .is_some_and(|p| p.responses.is_some());
     {
-        let mut facts = conn.facts.lock();
-        facts.connect = client;
+        let mut facts = link.conn.facts.lock();
+        facts.connect = login.shown(&grant);
         facts.account = Arc::clone(&account);
+        (facts.admission, facts.approval) = (grant.admission, grant.approval);
     }
-    conn.permit(identity.user, identity.permissions);
+    let identity = grant.identity;
+    link.conn
+        .permit(identity.user.clone(), identity.permissions.clone());
+    link.watch = Some(Watch::accepted(login, identity));
     let denied = connect.deny_pub.iter().map(String::as_str);
     Ok(Terms {
         account,
@@ -282,8 +295,6 @@ async fn enter(
         remote_account: connect.remote_account.clone(),
         is_spoke: connect.is_hub,
         is_isolated: leafs.options.isolate || connect.isolate,
-        may_answer,
-        // The user's publish permissions apply to messages from the leaf node, its subscribe permissions to messages sent there.
-        rules: Rules::new(subscribe, publish).denying(denied, []),
+        rules: rules.denying(denied, []),
     })
 }

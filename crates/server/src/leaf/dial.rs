@@ -19,6 +19,7 @@ use super::task::{self, Discovered, opened};
 use super::websocket::tunnel;
 use crate::clock;
 use crate::conn::io::Io;
+use crate::login::revalidate::Watch;
 use crate::server::Server;
 use crate::server_link::worded;
 use crate::tls::Endpoint;
@@ -88,6 +89,7 @@ pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Rem
     loop {
         let url = urls.lock().next();
         let Some(url) = url else { return };
+        let remote = leafs.current(&remote).unwrap_or_else(|| remote.clone());
         let mut attempt = Attempt {
             server: &server,
             leafs: &leafs,
@@ -241,6 +243,9 @@ impl Attempt<'_> {
                 let discovered = self.discovered();
                 discovered(&info);
                 link.say(natterjack_proto::encode::PING);
+                let (leafs, hub) = (Arc::clone(self.leafs), remote.clone());
+                link.watch =
+                    Watch::dialled(server, &link.conn, move || Some(leafs.current(&hub)?.tls?.pinned));
                 let (server, leafs) = (Arc::clone(server), Arc::clone(self.leafs));
                 Ok(task::run(server, leafs, link, terms, Some(discovered)).await)
             }

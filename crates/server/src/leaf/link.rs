@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use natterjack_proto::route::{self, Sender};
 
-use super::rules::{Rules, is_reply};
+use super::rules::Rules;
 use crate::account::Account;
 use crate::conn::Conn;
 use crate::conn::write::Queued;
 use crate::router::message::{Routed, Via};
 use crate::server_link::{self, say};
+
+/// Prefixes of replies that only servers make. The other servers of a leaf node's cluster may lack the way back for them.
+const REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
 
 /// A connection to a leaf node or to a hub, after its handshake.
 #[derive(Debug)]
@@ -29,8 +32,6 @@ pub(crate) struct Leaf {
     pub(crate) is_spoke: bool,
     /// Whether this server hides the interest of other leaf nodes from the other server.
     pub(crate) is_isolated: bool,
-    /// Whether this server announced that the other one may answer every request.
-    pub(crate) may_answer: bool,
     /// Subjects whose messages may cross the connection.
     pub(crate) rules: Rules,
     /// Number of the other server's subscriptions over this connection.
@@ -47,15 +48,16 @@ pub(crate) struct LeafSub {
 }
 
 impl Leaf {
-    /// Whether `message`, which is routed on `to`, goes to the other server. No message returns to its server or cluster. A hub
-    /// gets messages of this server and its leaf nodes only, since the rest of the cluster has connections of its own.
-    pub(crate) fn takes(&self, to: &[u8], message: &Routed<'_>) -> bool {
+    /// Whether `message`, which is routed on `to`, goes to the other server's subscribers in `queue`. No message returns to its
+    /// server or cluster. A hub gets messages of this server and its leaf nodes only, since the rest of the cluster has
+    /// connections of its own.
+    pub(crate) fn takes(&self, to: &[u8], queue: Option<&[u8]>, message: &Routed<'_>) -> bool {
         let concerns_it = match message.via {
             Via::Here | Via::Gateway => true,
-            Via::Route { .. } => !self.is_spoke || is_reply(to),
+            Via::Route { .. } => !self.is_spoke || REPLIES.iter().any(|prefix| to.starts_with(prefix)),
             Via::Leaf(from) => !std::ptr::eq(&**from, self),
         };
-        concerns_it && !message.is_of(Some(self.remote_cluster.as_bytes())) && self.rules.sends(to)
+        concerns_it && !message.is_of(Some(self.remote_cluster.as_bytes())) && self.rules.sends(to, queue)
     }
 
     /// Sends the other server the number of subscriptions for `key`, which is `subject` or `subject queue`.
@@ -80,7 +82,7 @@ impl Leaf {
 
     /// Queues `message` as [`server_link::pass_on`] does.
     pub(crate) fn pass_on(&self, to: &[u8], queues: &[u8], message: &Routed<'_>) -> (Queued, bool) {
-        if let Some(reply) = message.reply.filter(|_| self.may_answer) {
+        if let Some(reply) = message.reply.filter(|_| self.rules.may_respond()) {
             self.conn.note_request(reply);
         }
         self.account.leafs.sent.add_one(message.body.len());

@@ -11,18 +11,15 @@ mod dial;
 mod errors;
 pub(crate) mod interest;
 pub(crate) mod link;
-mod login;
 mod rules;
 mod solicit;
 mod task;
-mod token;
 mod websocket;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use natterjack_auth::Directory;
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::{self, Remote};
 use natterjack_jsapi::versioning::{API_LEVEL, NATS_SERVER_VERSION};
@@ -52,8 +49,6 @@ pub(crate) struct LeafNodes {
     /// The `leafnodes` block at the start of the server; `hubs` has the present hubs.
     pub(crate) options: leafnodes::LeafNodes,
     hubs: Mutex<Hubs>,
-    /// The users of `leafnodes { authorization }`, if it has any.
-    directory: Option<Directory>,
     /// Address of the leaf node listener.
     pub(crate) listening: OnceLock<SocketAddr>,
     /// TLS of the leaf node listener.
@@ -73,7 +68,6 @@ struct Hubs {
 /// Sets up leaf nodes and hubs of `server` from `options`.
 pub(crate) fn prepare(server: &Server, options: leafnodes::LeafNodes, tls: Option<Endpoint>) {
     let leafs = LeafNodes {
-        directory: login::directory(&options),
         hubs: Mutex::new(Hubs {
             remotes: options.remotes.clone(),
             tasks: Vec::new(),
@@ -145,6 +139,13 @@ impl LeafNodes {
         self.hubs.lock().remotes.clone()
     }
 
+    /// The hub `remote` as it is configured now. A reload may have changed its TLS settings.
+    fn current(&self, remote: &Remote) -> Option<Remote> {
+        let is_same =
+            |other: &&Remote| other.urls == remote.urls && other.local_account() == remote.local_account();
+        self.hubs.lock().remotes.iter().find(is_same).cloned()
+    }
+
     /// Compares the configuration in force with `fresh`.
     ///
     /// # Errors
@@ -208,7 +209,7 @@ impl LeafNodes {
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
         (info.git_commit, info.go) = (GIT_COMMIT.into(), GO_VERSION.into());
         (info.host, info.port) = self.address(local);
-        info.auth_required = self.directory.is_some() || live.requires_auth();
+        info.auth_required = live.listeners().has_leaf_users() || live.requires_auth();
         let tls = self.tls.load();
         info.tls_required = tls.is_some();
         info.tls_verify = tls.as_ref().is_some_and(|tls| tls.options.verify);

@@ -1,49 +1,60 @@
-//! Subjects that may cross a connection between a leaf node and its hub, from the view of one of the two.
+//! The permissions of a connection between a leaf node and its hub, from the view of one of the two.
 
-use natterjack_auth::{Operation, Permissions, Rule, SubjectRules, authorize};
+use natterjack_auth::access::{Action, Party, decide, is_internal};
+use natterjack_auth::{Permissions, Rule, SubjectRules};
 use natterjack_proto::route::SubjectPermission;
+use natterjack_subject::is_literal;
 
 /// Prefix of the subject by which an account detects a loop.
 pub(super) const LOOP: &[u8] = b"$LDS.";
 /// JetStream subjects that never cross.
 const JETSTREAM: [&str; 3] = ["$JS.API.>", "$KV.>", "$OBJ.>"];
-/// Replies that only servers make; a server that receives one may answer it.
-const REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
+/// The usual reply subjects. A leaf node with `allow_responses` is asked for them, and each message must answer a request.
+const RESPONSES: [&str; 3] = ["_INBOX.>", "_R_.>", "$JS.ACK.>"];
 
-/// Subjects allowed and denied on a connection.
+/// Subjects allowed and denied on a connection. As for a client, `publish` limits the messages that come from the other
+/// server, and `subscribe` those that go to it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Rules {
-    /// Publish permissions limit what this server sends, subscribe permissions the interest it announces.
-    both: Permissions,
-    /// Subjects on which this server accepts messages.
-    taken: Permissions,
+    /// The permissions that both servers know from the handshake.
+    agreed: Permissions,
+    /// The same with this server's own deny entries.
+    enforced: Permissions,
+    /// `enforced` with the subjects on which responses may come, if the other server may send any.
+    wanted: Option<Permissions>,
+    /// Set for a hub that closes the connection on literal interest that only an entry for a queue group allows.
+    pub(super) ignores_queue_entries: bool,
 }
 
-/// Whether `subject` is a reply made by a server.
-pub(super) fn is_reply(subject: &[u8]) -> bool {
-    matches!(subject.first(), Some(b'$' | b'_')) && REPLIES.iter().any(|prefix| subject.starts_with(prefix))
+fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Vec<Rule> {
+    texts
+        .into_iter()
+        .filter_map(|text| Rule::parse(text).ok())
+        .collect()
+}
+
+fn allows(permissions: &Permissions, action: Action, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    decide(Party::Leaf, Some(permissions), action, subject, queue).is_allowed()
 }
 
 impl Rules {
-    /// Sends messages on the subjects of `out`, and accepts messages on those of `into`.
-    pub(crate) fn new(out: SubjectRules, into: SubjectRules) -> Self {
-        let mut rules = Self {
-            both: Permissions {
-                publish: out,
-                subscribe: into,
-                responses: None,
-            },
-            taken: Permissions::default(),
-        };
-        rules.settle();
-        rules
-    }
-
-    fn settle(&mut self) {
-        let mut taken = self.both.subscribe.clone();
-        // An entry for one queue group does not apply to messages.
-        taken.deny.retain(|rule| rule.queue.is_none());
-        self.taken.publish = taken;
+    /// The rules for a server with these permissions.
+    pub(crate) fn new(permissions: Permissions) -> Self {
+        let wanted = permissions.responses.map(|_| {
+            let mut wanted = permissions.clone();
+            wanted
+                .publish
+                .allow
+                .iter_mut()
+                .for_each(|allow| allow.extend(parse(RESPONSES)));
+            wanted
+        });
+        Self {
+            agreed: permissions.clone(),
+            enforced: permissions,
+            wanted,
+            ignores_queue_entries: false,
+        }
     }
 
     /// Denies sending on `out` and accepting on `into` as well.
@@ -52,30 +63,82 @@ impl Rules {
         out: impl IntoIterator<Item = &'a str>,
         into: impl IntoIterator<Item = &'a str>,
     ) -> Self {
-        let rules = |texts: &mut dyn Iterator<Item = &'a str>| -> Vec<Rule> {
-            texts.filter_map(|text| Rule::parse(text).ok()).collect()
-        };
-        self.both.publish.deny.extend(rules(&mut out.into_iter()));
-        self.both.subscribe.deny.extend(rules(&mut into.into_iter()));
-        self.settle();
+        let into = parse(into);
+        self.enforced.subscribe.deny.extend(parse(out));
+        for permissions in self.wanted.iter_mut().chain([&mut self.enforced]) {
+            permissions.publish.deny.extend_from_slice(&into);
+        }
         self
     }
 
-    /// Whether this server sends messages on `subject`.
-    pub(crate) fn sends(&self, subject: &[u8]) -> bool {
-        is_reply(subject) || authorize(Some(&self.both), Operation::Relay, subject, None).is_allowed()
+    /// Whether the other server may answer requests on subjects that it cannot publish to.
+    pub(crate) const fn may_respond(&self) -> bool {
+        self.wanted.is_some()
+    }
+
+    /// Whether this server sends a message on `subject` to the other one's subscribers in `queue`.
+    pub(crate) fn sends(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        allows(&self.enforced, Action::Deliver, subject, queue)
     }
 
     /// Whether this server accepts messages on `subject`.
     pub(crate) fn takes(&self, subject: &[u8]) -> bool {
-        is_reply(subject) || authorize(Some(&self.taken), Operation::Relay, subject, None).is_allowed()
+        allows(&self.enforced, Action::Publish, subject, None)
+    }
+
+    /// Whether this server accepts the other one's interest in `subject`.
+    pub(super) fn accepts_interest(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        allows(&self.enforced, Action::Subscribe, subject, queue)
     }
 
     /// Whether this server announces interest in `subject`.
     pub(crate) fn asks(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
-        subject.starts_with(LOOP)
-            || is_reply(subject)
-            || authorize(Some(&self.both), Operation::Announce, subject, queue).is_allowed()
+        let wanted = self.wanted.as_ref().unwrap_or(&self.enforced);
+        let is_risky = self.ignores_queue_entries && queue.is_some() && is_literal(subject);
+        allows(wanted, Action::Announce, subject, queue)
+            && (!is_risky || allows(wanted, Action::Announce, subject, None))
+    }
+
+    /// Whether a refused message on `subject` shows that the other server ignores its permissions. It cannot know this
+    /// server's own deny entries, nor which responses are due, and other versions treat internal subjects differently.
+    pub(super) fn is_publish_violation(&self, subject: &[u8]) -> bool {
+        !self.may_respond() && !is_internal(subject) && !allows(&self.agreed, Action::Publish, subject, None)
+    }
+
+    /// The same for refused interest. nats-server announces every queue group of an allowed subject, and wildcards are
+    /// filtered per message.
+    pub(super) fn is_subscribe_violation(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        let allows = |queue| allows(&self.agreed, Action::Subscribe, subject, queue);
+        is_literal(subject) && !is_internal(subject) && !allows(None) && !allows(queue)
+    }
+
+    /// The permissions to send to a leaf node: those for subscribing, and those for publishing.
+    pub(super) fn encode(&self) -> (Option<SubjectPermission>, Option<SubjectPermission>) {
+        let mut publish = self.agreed.publish.clone();
+        // An empty list reads as no limit, which lets responses on other reply subjects through as well.
+        if let Some(allow) = publish
+            .allow
+            .as_mut()
+            .filter(|allow| !allow.is_empty() && self.may_respond())
+        {
+            allow.extend(parse(RESPONSES));
+        }
+        (encode(&self.agreed.subscribe), encode(&publish))
+    }
+
+    /// Whether the other server may subscribe to some subjects in certain queue groups only.
+    pub(super) fn has_queue_entries(&self) -> bool {
+        let mut allow = self.agreed.subscribe.allow.iter().flatten();
+        allow.any(|rule| rule.queue.is_some())
+    }
+
+    /// The rules of a leaf node whose hub lets it subscribe to `import` and publish to `export`.
+    pub(super) fn decode(import: Option<&SubjectPermission>, export: Option<&SubjectPermission>) -> Self {
+        Self::new(Permissions {
+            publish: decode(import),
+            subscribe: decode(export),
+            responses: None,
+        })
     }
 }
 
@@ -115,7 +178,7 @@ pub(crate) fn apart(here: Side<'_>, there: &str) -> SeparateSubjects {
 }
 
 /// Encodes the rules for the other server.
-pub(super) fn told(rules: &SubjectRules) -> Option<SubjectPermission> {
+fn encode(rules: &SubjectRules) -> Option<SubjectPermission> {
     let texts = |rules: &[Rule]| -> Vec<String> {
         let text = |rule: &Rule| {
             let subject = String::from_utf8_lossy(rule.subject.as_bytes());
@@ -134,12 +197,11 @@ pub(super) fn told(rules: &SubjectRules) -> Option<SubjectPermission> {
 }
 
 /// Reads the rules of another server. An entry that does not parse allows and denies nothing.
-pub(super) fn heard(told: Option<&SubjectPermission>) -> SubjectRules {
+fn decode(told: Option<&SubjectPermission>) -> SubjectRules {
     let Some(told) = told else {
         return SubjectRules::default();
     };
-    let rules =
-        |texts: &[String]| -> Vec<Rule> { texts.iter().filter_map(|text| Rule::parse(text).ok()).collect() };
+    let rules = |texts: &[String]| parse(texts.iter().map(String::as_str));
     SubjectRules {
         allow: (!told.allow.is_empty()).then(|| rules(&told.allow)),
         deny: rules(&told.deny),
@@ -161,18 +223,38 @@ mod tests {
     #[test]
     fn a_leaf_node_obeys_the_permissions_of_its_hub() {
         // nats-server sends this for a user that may publish to p.> and subscribe to s.>, but not to s.x.
-        let import = heard(Some(&permission(&["s.>", "_INBOX.>"], &["s.x"])));
-        let export = heard(Some(&permission(&["p.>"], &[])));
-        assert_eq!(told(&import), Some(permission(&["s.>", "_INBOX.>"], &["s.x"])));
-        assert_eq!(told(&SubjectRules::default()), None);
-        let rules = Rules::new(export, import).denying(["p.secret"], ["s.secret"]);
-        let sends = |subject: &str| rules.sends(subject.as_bytes());
-        assert!(sends("p.a") && sends("$JS.ACK.S.c.1.1.1.1.0") && sends("_R_.x"));
+        let import = permission(&["s.>", "_INBOX.>"], &["s.x"]);
+        let export = permission(&["p.>"], &[]);
+        assert_eq!(encode(&decode(Some(&import))).as_ref(), Some(&import));
+        assert_eq!(encode(&SubjectRules::default()), None);
+        let rules = Rules::decode(Some(&import), Some(&export)).denying(["p.secret"], ["s.secret"]);
+        let sends = |subject: &str| rules.sends(subject.as_bytes(), None);
+        assert!(sends("p.a") && !sends("$JS.ACK.S.c.1.1.1.1.0") && !sends("_R_.x"));
         assert!(!sends("q.a") && !sends("p.secret") && !sends("_INBOX.a"));
         let takes = |subject: &str| rules.takes(subject.as_bytes());
         assert!(takes("s.a") && takes("_INBOX.a") && !takes("s.x") && !takes("p.a") && !takes("s.secret"));
         let asks = |subject: &str| rules.asks(subject.as_bytes(), None);
-        assert!(asks("s.a") && asks("s.*") && asks("$LDS.x") && !asks("s.x") && !asks("a.*"));
+        assert!(asks("s.a") && asks("s.*") && asks(">") && asks("$LDS.x") && !asks("s.x") && !asks("a.*"));
+    }
+
+    #[test]
+    fn only_a_breach_of_the_agreed_permissions_is_a_violation() {
+        let lists = decode(Some(&permission(&["a.>"], &["a.jobs admins"])));
+        let permissions = Permissions {
+            publish: lists.clone(),
+            subscribe: lists,
+            responses: None,
+        };
+        let rules = Rules::new(permissions).denying(["a.own"], ["a.own"]);
+        assert!(rules.is_publish_violation(b"b") && rules.is_subscribe_violation(b"b", Some(b"q")));
+        for subject in ["a.own", "$JS.ACK.S.c.1.1.1.1.0", "$MQTT.msgs.b"].map(str::as_bytes) {
+            assert!(!rules.takes(subject) && !rules.is_publish_violation(subject));
+            assert!(!rules.accepts_interest(subject, None) && !rules.is_subscribe_violation(subject, None));
+        }
+        let admins = Some(&b"admins"[..]);
+        assert!(
+            !rules.accepts_interest(b"a.jobs", admins) && !rules.is_subscribe_violation(b"a.jobs", admins)
+        );
     }
 
     #[test]

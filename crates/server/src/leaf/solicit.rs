@@ -14,7 +14,7 @@ use natterjack_proto::ws::Dial;
 use tokio::time::timeout;
 
 use super::errors::log_error;
-use super::rules::{Rules, heard};
+use super::rules::Rules;
 use super::task::Terms;
 use super::{PROTOCOL, compression, websocket};
 use crate::account::Account;
@@ -255,7 +255,8 @@ impl Solicited<'_> {
 
     fn terms(&self, info: &LeafInfo) -> Terms {
         let (exports, imports) = (&self.remote.deny_exports, &self.remote.deny_imports);
-        let rules = Rules::new(heard(info.export.as_ref()), heard(info.import.as_ref()));
+        let mut rules = Rules::decode(info.import.as_ref(), info.export.as_ref());
+        rules.ignores_queue_entries = !info.nj_queue_permissions;
         Terms {
             account: Arc::clone(self.account),
             name: info.server_name.clone(),
@@ -264,7 +265,6 @@ impl Solicited<'_> {
             remote_account: info.remote_account.clone(),
             is_spoke: !self.remote.hub,
             is_isolated: self.remote.isolate,
-            may_answer: false,
             rules: rules.denying(
                 exports.iter().map(String::as_str),
                 imports.iter().map(String::as_str),

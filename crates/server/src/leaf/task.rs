@@ -12,16 +12,16 @@ use natterjack_proto::encode;
 use natterjack_proto::leaf::LeafInfo;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, Interest, RouteOp, Scope};
-use natterjack_subject::is_literal;
 
 use super::LeafNodes;
 use super::errors::{log_error, loop_detected, pause_after};
 use super::link::{Leaf, LeafSub};
 use super::rules::{LOOP, Rules, Side, apart};
 use crate::account::Account;
-use crate::admission::{max_payload, max_subscriptions};
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, Kind};
+use crate::gateway::replies::Origin;
+use crate::login::limits::{max_payload, max_subscriptions};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
 use crate::router::sub::Sub;
@@ -39,7 +39,6 @@ pub(super) struct Terms {
     pub(super) remote_account: String,
     pub(super) is_spoke: bool,
     pub(super) is_isolated: bool,
-    pub(super) may_answer: bool,
     pub(super) rules: Rules,
 }
 
@@ -161,7 +160,6 @@ pub(super) async fn run(
         remote_account: terms.remote_account,
         is_spoke: terms.is_spoke,
         is_isolated: terms.is_isolated,
-        may_answer: terms.may_answer,
         rules,
         subscriptions: 0.into(),
     });
@@ -223,10 +221,16 @@ impl Task {
         self.pause = log_error(&self.link.conn, text).or(self.pause);
     }
 
-    /// Reports a leaf node that violates the hub's permissions. A hub's unwanted messages are dropped without a report.
-    fn violated(&mut self, doing: &str, what: &str, subject: &[u8]) -> Result<(), Refused> {
+    /// Reports a leaf node that violates the hub's permissions. Anything else that is refused is just dropped.
+    fn refused(
+        &mut self,
+        doing: &str,
+        what: &str,
+        subject: &[u8],
+        is_violation: bool,
+    ) -> Result<(), Refused> {
         let (subject, label) = (quote(subject), self.link.conn.label());
-        if self.leaf.is_spoke {
+        if self.leaf.is_spoke || !is_violation {
             tracing::debug!("{label} - Permissions Violation for {doing} {subject}");
             return Ok(());
         }
@@ -250,9 +254,10 @@ impl Task {
             account.leafs.joined(sub);
             return Ok(());
         }
-        let is_free = subject.starts_with(LOOP) || !is_literal(subject);
-        if !is_free && !self.leaf.rules.sends(subject) {
-            return self.violated("Subscription to", "Subscription", subject);
+        let (rules, queue) = (&self.leaf.rules, interest.queue);
+        if !rules.accepts_interest(subject, queue) {
+            let is_violation = rules.is_subscribe_violation(subject, queue);
+            return self.refused("Subscription to", "Subscription", subject, is_violation);
         }
         if self.has_most_subscriptions() {
             tracing::error!("{} - maximum subscriptions exceeded", self.link.conn.label());
@@ -302,13 +307,18 @@ impl Task {
         }
     }
 
+    /// Whether a message on `subject` answers a request that the leaf node may answer; uses that permission up.
+    fn is_response(&self, subject: &[u8]) -> bool {
+        let reply = Origin::parse(subject).map_or(subject, |origin| origin.reply);
+        self.link.conn.may_answer(reply)
+    }
+
     fn on_message(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>) -> Result<(), Refused> {
         let subject = message.subject;
         self.check_size(message.body.len())?;
-        let is_taken =
-            self.leaf.rules.takes(subject) || (self.leaf.may_answer && self.link.conn.may_answer(subject));
-        if !is_taken {
-            return self.violated("Publish to", "Publish", subject);
+        if !self.leaf.rules.takes(subject) && !self.is_response(subject) {
+            let is_violation = self.leaf.rules.is_publish_violation(subject);
+            return self.refused("Publish to", "Publish", subject, is_violation);
         }
         self.leaf.account.leafs.received.add_one(message.body.len());
         let mapped = self.lane.mapped(subject);

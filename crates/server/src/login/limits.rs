@@ -1,23 +1,12 @@
-//! Rules of a login that clients and leaf nodes share: limits, expiry, and the subject of the auth callout. Closes no
-//! connection.
+//! Limits and expiry of a login, for clients and leaf nodes alike. Closes no connection.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_auth::jwt::{Admission, Expiry, callout};
+use natterjack_auth::jwt::{Admission, Expiry};
 use natterjack_proto::ServerError;
 
 use crate::account::Account;
 use crate::clock;
-
-/// Denies the subject of the auth callout, if the account has one.
-pub(crate) fn deny_callout_subject(mut admission: Admission) -> Admission {
-    if admission.tenant.has_callout() {
-        let permissions = callout::without_asking(admission.identity.permissions.as_deref());
-        admission.identity.permissions = Some(Arc::new(permissions));
-    }
-    admission
-}
 
 /// Time until `expiry`; `None` once it has passed.
 pub(crate) fn time_left(expiry: Expiry) -> Option<Duration> {

@@ -32,8 +32,10 @@ impl Failure {
     pub(super) const NO_STREAM: u64 = 10_059;
     /// The message is not there.
     pub(super) const NO_MESSAGE: u64 = 10_037;
+    /// The account has no JetStream.
+    pub(super) const NO_JETSTREAM: u64 = 10_039;
 
-    fn silence(text: &str) -> Self {
+    pub(super) fn silence(text: &str) -> Self {
         Self {
             code: 0,
             text: text.to_owned(),
@@ -190,10 +192,7 @@ impl Client {
 
     fn api_subject(&self, what: &str) -> String {
         let account = Arc::clone(&self.conn.facts.lock().account.name);
-        match domain::remote(self.guest.live(), &account) {
-            None => format!("$JS.API.{what}"),
-            Some(domain) => format!("$JS.{domain}.API.{what}"),
-        }
+        domain::api_subject(self.guest.live(), &account, what)
     }
 
     /// Sorts the client's mail: the awaited answer, answers about stored messages, and messages for the client.

@@ -135,7 +135,12 @@ impl Client {
         while !conn.is_closed() {
             let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
             let reads = self.stores.len() < STORES_MAX;
-            match timeout(wait, next_event(&conn, &self.inbox, reads)).await {
+            let event = timeout(wait, next_event(&conn, &self.inbox, reads)).await;
+            // First, so that no packet that was sent after a reload is handled with the former permissions.
+            if self.guest.refresh().await {
+                self.review_consumers();
+            }
+            match event {
                 Ok(Event::Socket(Ok(ready))) => self.on_ready(ready).await,
                 Ok(Event::Socket(Err(_))) => conn.close(CloseReason::ReadError),
                 Ok(Event::Mail) => self.take_mail(),
@@ -150,9 +155,6 @@ impl Client {
         self.finish_stores();
         self.send_messages();
         self.guest.settle().await;
-        if self.guest.refresh().await {
-            self.review_consumers();
-        }
         self.on_time();
     }
 

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::api::Failure;
 use super::client::Client;
 use super::hub::Unavailable;
+use super::owner::Record;
 use super::session::{LastWill, Session};
 use super::{domain, trace};
 use crate::conn::CloseReason;
@@ -19,7 +20,7 @@ use crate::conn::guest::pause;
 const HELD_NS: u64 = 1_000_000_000;
 
 /// A stored session, and its sequence.
-type Stored = (record::Session, u64);
+type Stored = (Record, u64);
 
 impl Client {
     pub(super) async fn on_connect(&mut self, connect: &Connect<'_>) {
@@ -87,14 +88,14 @@ impl Client {
         // From here on, the end of the connection releases the session.
         let mut session = Session::new(id, connect.clean, &self.origin);
         session.will = connect.will.as_ref().map(LastWill::from);
-        let hash = session.hash.clone();
+        session.owner = self.as_owner();
         let fail =
             |what: &str, failure: Failure| format!("{what} for account {:?}: {failure}", &*account.name);
         self.session = Some(session);
         self.prepare_streams(&hub).await?;
-        let stored = self.load_session(&hash).await;
+        let stored = self.find_session(connect.clean).await;
         let stored = stored.map_err(|failure| fail("loading session record", failure))?;
-        let is_other = stored.as_ref().is_some_and(|(record, _)| record.id != id);
+        let is_other = stored.as_ref().is_some_and(|(record, _)| record.session.id != id);
         if is_other {
             self.refuse_connect(encode::BAD_ID);
             return Err("stored session does not match client ID".into());
@@ -110,14 +111,34 @@ impl Client {
         self.guest.send(&out);
         tracing::debug!("{} - Client connected", conn.label());
         if is_resumed {
-            self.resume().await;
+            self.resume();
         }
         Ok(())
     }
 
-    /// The record of the session with this hash.
-    async fn load_session(&mut self, hash: &str) -> Result<Option<Stored>, Failure> {
-        let subject = self.session_subject(hash);
+    /// The stored session that the client resumes, or ends if its own is `clean`.
+    async fn find_session(&mut self, clean: bool) -> Result<Option<Stored>, Failure> {
+        let stored = self.load_session().await?;
+        let is_protected = stored
+            .as_ref()
+            .is_some_and(|(record, _)| self.has_protected(record));
+        let Some(session) = self.session.as_mut().filter(|_| is_protected) else {
+            return Ok(stored);
+        };
+        let label = self.conn.label();
+        tracing::warn!(
+            "{label} - Session has subscriptions that this user is not allowed, leaving them untouched"
+        );
+        if clean {
+            session.detach();
+            return self.load_session().await;
+        }
+        session.owner = stored.as_ref().and_then(|(record, _)| record.owner.clone());
+        Ok(stored)
+    }
+
+    async fn load_session(&mut self) -> Result<Option<Stored>, Failure> {
+        let subject = self.session_subject(self.session.as_ref().map_or("", |session| &session.hash));
         let request = json!({ "last_by_subj": subject });
         let what = format!("STREAM.MSG.GET.{}", record::SESSIONS);
         let found = match self.api(&what, &request).await {
@@ -135,7 +156,7 @@ impl Client {
 
     /// Resumes the stored session, unless it or the new one is clean; then its consumers end. `true` if it is resumed.
     fn take_over(&mut self, stored: Option<Stored>, clean: bool) -> bool {
-        let Some((record, sequence)) = stored else {
+        let Some((Record { session: record, .. }, sequence)) = stored else {
             return false;
         };
         let Some(session) = &mut self.session else {
@@ -175,7 +196,11 @@ impl Client {
             _ => record::headers(&[("Nats-Expected-Last-Subject-Sequence", sequence.as_bytes())]),
         };
         let subject = self.session_subject(&session.hash);
-        let json = serde_json::to_vec(&session.record).unwrap_or_default();
+        let record = Record {
+            session: session.record.clone(),
+            owner: session.owner.clone().filter(|_| !session.record.clean),
+        };
+        let json = serde_json::to_vec(&record).unwrap_or_default();
         let answer = self.ask(subject.as_bytes(), &headers, &json).await?;
         if let Some(session) = &mut self.session {
             session.sequence = answer["seq"].as_u64().unwrap_or(0);

@@ -15,6 +15,14 @@ pub(super) fn remote<'a>(live: &'a Live, account: &str) -> Option<&'a str> {
     (!named.is_empty() && *named != live.options.jetstream.domain).then_some(named.as_str())
 }
 
+/// The subject of the JetStream request `what` for `account`.
+pub(super) fn api_subject(live: &Live, account: &str, what: &str) -> String {
+    match remote(live, account) {
+        None => format!("$JS.API.{what}"),
+        Some(domain) => format!("$JS.{domain}.API.{what}"),
+    }
+}
+
 /// Prefix of the subjects of the account's sessions. As in nats-server, it names their domain.
 pub(super) fn session_prefix(live: &Live, account: &str) -> String {
     let of_account = live.options.default_domains.get(account);

@@ -17,9 +17,11 @@ mod finish;
 mod hub;
 mod inbox;
 mod outgoing;
+mod owner;
 mod publish;
 mod received;
 mod retained;
+mod review;
 mod session;
 mod streams;
 mod subscribe;
@@ -46,6 +48,7 @@ use crate::server::Server;
 use crate::spawn::contained;
 pub(crate) use domain::kept_here;
 use hub::Hub;
+pub(crate) use review::review_retained;
 pub(crate) use subscriber::Subscriber;
 
 /// Length of hashes in the names of sessions and servers.

@@ -64,7 +64,7 @@ impl Client {
         let published = message.header(record::PUBLISHED).and_then(record::published_qos);
         let qos = subscription.qos.min(published.unwrap_or_default());
         let is_hidden = topic::is_reserved_for(filter.as_bytes(), subject);
-        if is_hidden || qos == QoS::AtMostOnce || !self.conn.may_receive(subject, None) {
+        if is_hidden || qos == QoS::AtMostOnce || !self.conn.may_receive(subject, subject, None) {
             self.tell(&message.reply, None, b"", b"");
             return;
         }

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::api::{Failure, content};
 use super::client::{Client, Store, Then};
+use super::session::Session;
 use super::trace;
 use crate::clock;
 use crate::conn::CloseReason;
@@ -166,7 +167,7 @@ impl Client {
     }
 
     fn incoming_subject(&self, id: u16) -> String {
-        let client = self.session.as_ref().map_or("", |session| &session.id);
+        let client = self.session.as_ref().map_or("", Session::sender);
         format!("{}{client}.{id}", record::INCOMING_PREFIX)
     }
 
@@ -181,6 +182,10 @@ impl Client {
         if self.guest.live().mqtt.reject_qos2_publish {
             tracing::error!("{} - QoS2 publish not supported", self.conn.label());
             return self.conn.close(CloseReason::ProtocolViolation);
+        }
+        // Checked now as well as at its release, which may come from another user with the same client id.
+        if !self.guest.check_publish(&publish.subject) {
+            return self.answer_publish(publish);
         }
         let stamp = [b'2', record::flag_digit(publish.flags())];
         let headers = record::headers(&[(record::PUBLISHED, &stamp), (record::SUBJECT, &publish.subject)]);

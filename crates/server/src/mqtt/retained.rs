@@ -12,25 +12,32 @@ use super::client::Client;
 use super::publish::Message;
 use super::session::{RETAINED, parts};
 
+/// Removes the retained message of `topic`, which is stored on the subject `stored`: the headers of the marker that replaces
+/// it, and the request that purges the marker. As in nats-server, the marker also reaches the streams behind leaf connections.
+pub(super) fn removal(stored: &[u8], topic: &[u8], flags: u8) -> (Vec<u8>, Option<Value>) {
+    let flags = [b'-', record::flag_digit(flags)];
+    let marker = record::headers(&[(record::RETAINED_TOPIC, topic), (record::RETAINED_FLAGS, &flags)]);
+    // `*` and `>` are ordinary levels of a topic, but a purge would take them for wildcards.
+    let purge = is_literal(stored).then(|| json!({ "filter": String::from_utf8_lossy(stored) }));
+    (marker, purge)
+}
+
+/// The request for the first message on `filter` from `sequence` on.
+pub(super) fn next_request(filter: &str, sequence: u64) -> Value {
+    json!({ "seq": sequence, "next_by_subj": filter })
+}
+
 impl Client {
     /// Replaces the retained message of the subject by `message`; an empty one only removes it. Gives the number of the request
     /// to be answered, if any.
     pub(super) async fn retain(&mut self, subject: &[u8], message: &Message<'_>) -> Option<u64> {
         let stored = [record::RETAINED_PREFIX.as_bytes(), subject].concat();
         if message.payload.is_empty() {
-            // As in nats-server, a marker replaces the message: it also reaches the streams behind leaf connections.
-            let flags = [b'-', record::flag_digit(message.flags)];
-            let fields: [(&str, &[u8]); 2] = [
-                (record::RETAINED_TOPIC, message.topic),
-                (record::RETAINED_FLAGS, &flags),
-            ];
-            let marker = record::headers(&fields);
-            if !is_literal(subject) {
-                // `*` and `>` are ordinary levels of a topic, but a purge would take them for wildcards.
+            let (marker, purge) = removal(&stored, message.topic, message.flags);
+            let Some(request) = purge else {
                 return self.request(&stored, &marker, b"");
-            }
+            };
             self.tell(&stored, None, &marker, b"");
-            let request = json!({ "filter": String::from_utf8_lossy(&stored) });
             let purged = self
                 .api(&format!("STREAM.PURGE.{}", record::RETAINED), &request)
                 .await;
@@ -63,7 +70,7 @@ impl Client {
             let subject = format!("{}{filter}", record::RETAINED_PREFIX);
             let mut next = 1;
             while !self.conn.is_closed() {
-                let request = json!({ "seq": next, "next_by_subj": subject });
+                let request = next_request(&subject, next);
                 let what = format!("STREAM.MSG.GET.{}", record::RETAINED);
                 match self.api(&what, &request).await {
                     Ok(found) => {
@@ -98,7 +105,9 @@ impl Client {
         let Some(flags) = flags.and_then(record::flags) else {
             return;
         };
-        if topic::is_reserved_for(filter.as_bytes(), subject) || !self.conn.may_receive(subject, None) {
+        if topic::is_reserved_for(filter.as_bytes(), subject)
+            || !self.conn.may_receive(subject, subject, None)
+        {
             return;
         }
         let qos = record::flags_qos(flags).min(granted);

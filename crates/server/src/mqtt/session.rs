@@ -8,6 +8,7 @@ use natterjack_mqtt::{QoS, Will, record};
 use natterjack_subject::names::name_hash;
 
 use super::HASH_LEN;
+use super::owner::Owner;
 use super::received::Waiting;
 use crate::router::sub::Sub;
 
@@ -68,6 +69,10 @@ pub(super) struct Session {
     pub(super) hash: String,
     /// The record as it is to be stored.
     pub(super) record: record::Session,
+    /// The user whose session it is.
+    pub(super) owner: Option<Owner>,
+    /// Whether it stands beside another user's session with the same client id.
+    is_detached: bool,
     /// Sequence of the stored record; 0 before there is one.
     pub(super) sequence: u64,
     pub(super) subscriptions: BTreeMap<String, Subscription>,
@@ -91,6 +96,8 @@ impl Session {
                 clean,
                 ..record::Session::default()
             },
+            owner: None,
+            is_detached: false,
             sequence: 0,
             subscriptions: BTreeMap::new(),
             consumers: HashMap::new(),
@@ -99,6 +106,18 @@ impl Session {
             received: Waiting::default(),
             will: None,
         }
+    }
+
+    /// Gives a clean session records and consumers of its own, so that the stored session of its client id stays.
+    pub(super) fn detach(&mut self) {
+        // No client id has a blank.
+        self.hash = name_hash(&format!("{} detached", self.id), HASH_LEN);
+        self.is_detached = true;
+    }
+
+    /// Names the session in the subjects of incoming messages with QoS 2.
+    pub(super) fn sender(&self) -> &str {
+        if self.is_detached { &self.hash } else { &self.id }
     }
 
     /// A number for a new consumer.

@@ -91,6 +91,13 @@ impl Client {
             refuse(self, "reserved for the server");
             return None;
         }
+        if self.must_leave(&subject) {
+            refuse(
+                self,
+                "not allowed for this user, and subscribed to by the session's owner",
+            );
+            return None;
+        }
         let mut qos = filter.qos;
         if qos == QoS::ExactlyOnce && self.guest.live().mqtt.downgrade_qos2_subscribe {
             qos = QoS::AtLeastOnce;
@@ -156,6 +163,11 @@ impl Client {
         for (subject, key) in parts(subject) {
             let Some(session) = &self.session else { break };
             if session.consumer(&key).is_some() {
+                continue;
+            }
+            // The subscription was dormant for lack of permission.
+            if let Some(config) = session.record.cons.get(&key).cloned() {
+                self.hear_consumer(&key, &config);
                 continue;
             }
             let pending = |config: &Value| config["max_ack_pending"].as_u64().unwrap_or(0);
@@ -264,7 +276,9 @@ impl Client {
         let before = self.session.as_ref().map(|session| session.record.clone());
         for filter in filters {
             let subject = topic::filter_to_subject(filter).ok().map(String::from_utf8);
-            if let Some(Ok(subject)) = subject {
+            if let Some(Ok(subject)) = subject
+                && !self.must_leave(&subject)
+            {
                 self.unsubscribe(&subject).await;
             }
         }
@@ -311,8 +325,8 @@ impl Client {
         }
     }
 
-    /// Resumes the subscriptions of a stored session, but for those no longer permitted.
-    pub(super) async fn resume(&mut self) {
+    /// Resumes the subscriptions of a stored session. Those that the client is not allowed stay in it, and keep their messages.
+    pub(super) fn resume(&mut self) {
         let Some(session) = &self.session else { return };
         let record = session.record.clone();
         if let Some(config) = &record.pubrel {
@@ -320,8 +334,7 @@ impl Client {
         }
         for (subject, qos) in &record.subs {
             let qos = QoS::from_number(*qos).unwrap_or_default();
-            if !self.listen(subject, qos) {
-                self.unsubscribe(subject).await;
+            if self.must_leave(subject) || !self.listen(subject, qos) {
                 continue;
             }
             for (_, key) in parts(subject) {
@@ -330,7 +343,6 @@ impl Client {
                 }
             }
         }
-        self.keep_session(Some(record)).await;
     }
 
     /// Silences the consumers of subscriptions that a new configuration does not permit.

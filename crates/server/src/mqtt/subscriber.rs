@@ -47,11 +47,17 @@ impl Subscriber {
             && Arc::ptr_eq(&lane.account, &self.conn.facts.lock().account)
     }
 
-    /// Sends `message` to the client.
-    pub(crate) fn hand(&self, sub: &Sub, message: &Routed<'_>, lane: &mut Lane) -> Result<(), Undelivered> {
+    /// Sends `message`, which was routed on `to`, to the client.
+    pub(crate) fn hand(
+        &self,
+        sub: &Sub,
+        message: &Routed<'_>,
+        to: &[u8],
+        lane: &mut Lane,
+    ) -> Result<(), Undelivered> {
         let conn = &self.conn;
         if topic::is_reserved_for(&sub.subject, message.subject)
-            || (sub.filtered.load(Ordering::Relaxed) && !conn.may_receive(message.subject, None))
+            || (sub.filtered.load(Ordering::Relaxed) && !conn.may_receive(to, message.subject, None))
         {
             return Err(Undelivered::SubscriptionDenied);
         }

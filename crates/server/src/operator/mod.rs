@@ -24,7 +24,7 @@ use crate::configuration::read_bytes;
 use crate::live::Live;
 use crate::server::Server;
 pub(crate) use catch_up::catch_up;
-pub(crate) use fetch::{Fetched, Fetches, account as fetch, ended, ensure};
+pub(crate) use fetch::{Fetches, account as fetch, ended, ensure};
 pub(crate) use requests::serve;
 
 /// Reads an operator's JWT from the text itself or from a file; gives it with its claims.

@@ -130,6 +130,8 @@ pub(super) async fn keep(peers: Arc<Peers>, to: ServerId, way: Way) {
     let mut failed = 0_u32;
     loop {
         let address = peers.directory.lock().address(to).unwrap_or_default();
+        // Made before the handshake, which may use the former certificates.
+        let redial = peers.redial.notified();
         let opened = timeout(GREETING_MAX, open(&peers, &address, way));
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "i/o timeout");
         let opened = opened.await.map_err(late).and_then(|opened| opened);
@@ -137,7 +139,10 @@ pub(super) async fn keep(peers: Arc<Peers>, to: ServerId, way: Way) {
             Ok(greeted) => {
                 failed = 0;
                 let from = Instant::now();
-                greeted.run().await;
+                tokio::select! {
+                    () = greeted.run() => {}
+                    () = redial => continue,
+                }
                 if from.elapsed() > PAUSE {
                     // A stopped server refuses the next connection, so that elections need not wait.
                     continue;

@@ -31,4 +31,10 @@ impl Peers {
     pub(crate) fn close_accepted(&self) {
         self.visits.lock().abort_all();
     }
+
+    /// Closes the connections in both directions, so that new handshakes check the pinned certificates.
+    pub(crate) fn reconnect(&self) {
+        self.close_accepted();
+        self.redial.notify_waiters();
+    }
 }

@@ -31,7 +31,7 @@ use natterjack_raft::Member;
 use natterjack_raft::member::{Elections, Members, ServerId, Transport, Way, agree_for_lost, server_id};
 use natterjack_store::disk::HugePages;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
@@ -179,6 +179,8 @@ pub(crate) struct Peers {
     tasks: Mutex<Vec<AbortHandle>>,
     /// Connections that other servers have made.
     visits: Mutex<JoinSet<()>>,
+    /// Closes the connections that this server has made.
+    redial: Notify,
 }
 
 impl fmt::Debug for Peers {
@@ -281,6 +283,7 @@ impl Peers {
             leads: watch::Sender::new(Arc::default()),
             tasks: Mutex::default(),
             visits: Mutex::default(),
+            redial: Notify::new(),
         });
         if let Some(listener) = listener {
             peers.spawn(visit::accept(Arc::clone(&peers), listener));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use natterjack_auth::password;
+use natterjack_auth::Permissions;
 use natterjack_config::cluster::Compression;
 use natterjack_proto::encode;
 use natterjack_proto::route::{RouteConnect, RouteInfo, Scope};
@@ -14,7 +14,23 @@ use super::members::{Slot, Surplus, agreed};
 use super::task::{Origin, Reached, Task};
 use crate::conn::CloseReason;
 use crate::gateway::replies;
+use crate::login::revalidate::admit_server;
 use crate::server_link::{Heard, Refused, level};
+
+/// Reads a CONNECT, and refuses clients and gateways.
+fn parse_connect(json: &[u8]) -> Result<RouteConnect, Refused> {
+    let connect = RouteConnect::parse(json).map_err(|_| Refused::silently(CloseReason::ProtocolViolation))?;
+    if !connect.lang.is_empty() {
+        let text = "attempted to connect to route port";
+        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+    }
+    if !connect.gateway.is_empty() {
+        let gateway = natterjack_proto::quote::quote(connect.gateway.as_bytes());
+        let text = format!("Rejecting connection from gateway {gateway} on the Route port");
+        return Err(Refused::saying(text, CloseReason::IncorrectPort));
+    }
+    Ok(connect)
+}
 
 impl Task {
     /// This server's INFO for the handshake.
@@ -56,7 +72,11 @@ impl Task {
         let deadline = self.link.deadline.unwrap_or_default();
         let late = Refused::saying("Authentication Timeout", CloseReason::AuthenticationTimeout);
         match self.link.hear(deadline, &late).await? {
-            Heard::Connect(json) => self.on_connect(&json),
+            Heard::Connect(json) => {
+                let connect = parse_connect(&json)?;
+                Box::pin(admit_server(&self.server, &mut self.link, &connect)).await?;
+                self.check_cluster(&connect)
+            }
             Heard::Error(text) => {
                 tracing::error!("{} - Route Error '{text}'", self.link.conn.label());
                 Err(Refused::silently(CloseReason::ParseError))
@@ -65,44 +85,12 @@ impl Task {
         }
     }
 
+    /// Handles a CONNECT of a server that was dialled, or has logged in already.
     pub(super) fn on_connect(&self, json: &[u8]) -> Result<(), Refused> {
-        let refused = |text: String, reason| {
-            Err(Refused {
-                text: Some(text),
-                reason,
-            })
-        };
-        let Ok(connect) = RouteConnect::parse(json) else {
-            return Err(Refused {
-                text: None,
-                reason: CloseReason::ProtocolViolation,
-            });
-        };
-        if !connect.lang.is_empty() {
-            return refused(
-                "attempted to connect to route port".into(),
-                CloseReason::IncorrectPort,
-            );
-        }
-        if !connect.gateway.is_empty() {
-            let gateway = natterjack_proto::quote::quote(connect.gateway.as_bytes());
-            let text = format!("Rejecting connection from gateway {gateway} on the Route port");
-            return refused(text, CloseReason::IncorrectPort);
-        }
-        let options = self.cluster.current();
-        let proves = |wanted: &Option<String>, given: &str| {
-            wanted
-                .as_ref()
-                .is_none_or(|wanted| password::matches(wanted, given))
-        };
-        let secret = options.password.as_ref().map(|secret| secret.expose().to_owned());
-        let knows_password = proves(&options.user, &connect.user) & proves(&secret, &connect.pass);
-        if !self.is_known_by_certificate().unwrap_or(knows_password) {
-            return refused(
-                "Authorization Violation".into(),
-                CloseReason::AuthenticationFailure,
-            );
-        }
+        self.check_cluster(&parse_connect(json)?)
+    }
+
+    fn check_cluster(&self, connect: &RouteConnect) -> Result<(), Refused> {
         if !self.cluster.is_ours(&connect.cluster, connect.cluster_dynamic) {
             return Err(self.other_cluster(&connect.cluster));
         }
@@ -217,6 +205,8 @@ impl Task {
                 }
             ),
             subscriptions: 0.into(),
+            permissions: Some(self.cluster.permissions.load_full())
+                .filter(|own| **own != Permissions::default()),
         });
         match self.cluster.add(&self.server, &route, info, pool, self.begun) {
             Ok(()) => {}

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use natterjack_auth::{Operation, Permissions, authorize};
+use natterjack_auth::Permissions;
+use natterjack_auth::access::{Action, Party, decide};
 use parking_lot::Mutex;
 
 use super::link::{BEHIND, Route};
@@ -122,7 +123,14 @@ impl Interest {
     fn is_announced(&self, key: &[u8]) -> bool {
         let line = key.rsplit(|byte| *byte == BEHIND).next().unwrap_or_default();
         let subject = line.split(|byte| *byte == b' ').next().unwrap_or_default();
-        authorize(Some(&self.permissions.load()), Operation::Relay, subject, None).is_allowed()
+        decide(
+            Party::Route,
+            Some(&self.permissions.load()),
+            Action::Announce,
+            subject,
+            None,
+        )
+        .is_allowed()
     }
 
     /// Somebody on this server has subscribed.

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use natterjack_auth::{Operation, Permissions, authorize};
+use natterjack_auth::Permissions;
+use natterjack_auth::access::{Action, Party, decide};
 use natterjack_config::cluster::Compression;
 use natterjack_proto::route::{self, Sender};
 
@@ -37,6 +38,8 @@ pub(crate) struct Route {
     pub(crate) is_configured: bool,
     /// Number of the other server's subscriptions over it.
     pub(crate) subscriptions: AtomicU64,
+    /// The cluster's permissions, if it has any. A reload that changes them closes the route.
+    pub(super) permissions: Option<Arc<Permissions>>,
 }
 
 /// Subscription of another server.
@@ -48,17 +51,9 @@ pub(crate) struct RemoteSub {
     pub(crate) weight: AtomicUsize,
     /// Cluster of the leaf node with the subscriber, if it is behind one: then it is chosen last in a queue group.
     pub(crate) origin: Option<Box<[u8]>>,
-    /// The cluster's export permissions, if they deny some of the subjects that it matches.
-    pub(crate) export: Option<Arc<Permissions>>,
 }
 
 impl RemoteSub {
-    /// Whether a message on `subject` may go to the other server.
-    pub(crate) fn may_get(&self, subject: &[u8]) -> bool {
-        let export = self.export.as_deref();
-        export.is_none() || authorize(export, Operation::Receive, subject, None).is_allowed()
-    }
-
     /// Weight in the choice of a queue member.
     pub(crate) fn weight(&self) -> usize {
         if self.origin.is_some() {
@@ -70,6 +65,13 @@ impl RemoteSub {
 }
 
 impl Route {
+    /// Whether the cluster's permissions allow `action` on this route.
+    #[inline]
+    pub(crate) fn allows(&self, action: Action, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        let permissions = self.permissions.as_deref();
+        permissions.is_none() || decide(Party::Route, permissions, action, subject, queue).is_allowed()
+    }
+
     /// The account in protocol lines; omitted on a dedicated connection.
     fn named<'a>(&self, account: &'a str) -> Option<&'a [u8]> {
         (!matches!(self.slot, Slot::Account(_))).then_some(account.as_bytes())

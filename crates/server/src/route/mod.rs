@@ -62,8 +62,6 @@ struct Live {
     routes: Vec<cluster::RouteUrl>,
     /// Configured compression of routes.
     compression: Compression,
-    /// Subjects for which other servers' interest is accepted.
-    export: Arc<Permissions>,
 }
 
 impl Live {
@@ -72,10 +70,6 @@ impl Live {
             options: Arc::new(options.clone()),
             routes: options.routes.clone(),
             compression: Compression::parse(&options.compression).unwrap_or(Compression::Off),
-            export: Arc::new(Permissions {
-                subscribe: options.export.clone(),
-                ..Permissions::default()
-            }),
         }
     }
 }
@@ -97,10 +91,12 @@ fn dedicated(server: &Server, options: &cluster::Cluster) -> Vec<Box<str>> {
     names
 }
 
-fn import(options: &cluster::Cluster) -> Permissions {
+/// The permissions of routes: `import` limits the messages that come from them, `export` those that go to them.
+fn permissions(options: &cluster::Cluster) -> Permissions {
     Permissions {
         publish: options.import.clone(),
-        ..Permissions::default()
+        subscribe: options.export.clone(),
+        responses: None,
     }
 }
 
@@ -115,8 +111,8 @@ pub(crate) struct Cluster {
     live: ArcSwap<Live>,
     /// Number of times that a reload has closed routes; counted before it lists them.
     reconnects: AtomicU64,
-    /// Subjects that may be announced to other servers; shared with accounts.
-    import: Arc<ArcSwap<Permissions>>,
+    /// The permissions of routes; shared with accounts.
+    permissions: Arc<ArcSwap<Permissions>>,
     /// Address of the route listener.
     pub(crate) listening: OnceLock<SocketAddr>,
     /// Whether clients know of other servers. They ignore an empty list, so this server lists itself from then on.
@@ -155,7 +151,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
     let cluster = Arc::new(Cluster {
         live: ArcSwap::from_pointee(Live::new(&options)),
         reconnects: AtomicU64::new(0),
-        import: Arc::new(ArcSwap::from_pointee(import(&options))),
+        permissions: Arc::new(ArcSwap::from_pointee(permissions(&options))),
         options,
         name: Mutex::new(name),
         members: Mutex::new(members),
@@ -207,18 +203,29 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     Ok(())
 }
 
+/// Replaces the TLS settings of routes. Other `pinned_certs` apply to the open raft connections too.
+pub(crate) fn reload_tls(server: &Server, cluster: &Cluster, tls: Option<Endpoint>) {
+    let tls = tls.map(Arc::new);
+    let before = cluster.tls.swap(tls.clone());
+    let is_repinned = before
+        .zip(tls)
+        .is_some_and(|(before, now)| before.options.pinned != now.options.pinned);
+    if let Some(peers) = server.peers.get().filter(|_| is_repinned) {
+        peers.reconnect();
+    }
+}
+
 /// Applies reloadable options of the cluster. Affected routes reconnect.
 pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &cluster::Cluster) {
     let before = cluster.live.swap(Arc::new(Live::new(fresh)));
     let now = cluster.live.load_full();
-    let import = import(fresh);
-    let is_same = **cluster.import.load() == import
-        && before.export == now.export
+    let permissions = permissions(fresh);
+    let is_same = **cluster.permissions.load() == permissions
         && before.compression == now.compression
         && before.options.pool_size == now.options.pool_size
         && before.options.accounts == now.options.accounts;
     if !is_same {
-        cluster.import.store(Arc::new(import));
+        cluster.permissions.store(Arc::new(permissions));
         cluster.members.lock().dedicate(dedicated(server, fresh));
         tracing::info!("Reloaded: cluster");
         for route in cluster.end_handshakes() {
@@ -228,14 +235,6 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     }
     if before.options.user != fresh.user || before.options.password != fresh.password {
         tracing::info!("Reloaded: cluster authorization");
-        // Servers that were admitted by the former login must prove the new one.
-        for route in cluster
-            .end_handshakes()
-            .iter()
-            .filter(|route| !route.is_solicited)
-        {
-            route.conn.close(CloseReason::AuthenticationFailure);
-        }
         if let Some(peers) = server.peers.get() {
             peers.close_accepted();
         }
@@ -287,7 +286,7 @@ impl Cluster {
     /// Announces the interest of `account` to other servers.
     pub(crate) fn adopt(&self, server: &Server, account: &Arc<Account>) {
         let is_system = *account.name == *server.system_account();
-        let interest = Interest::new(&account.name, is_system, &self.import);
+        let interest = Interest::new(&account.name, is_system, &self.permissions);
         if account.interest.set(interest).is_ok()
             && let Some(interest) = account.interest.get()
         {

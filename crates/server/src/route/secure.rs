@@ -1,15 +1,12 @@
-//! TLS of routes: the handshake comes first, and both servers present certificates. Like nats-server's `createRoute`
-//! and `isRouterAuthorized`.
+//! TLS of routes: the handshake comes first, and both servers present certificates.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use natterjack_config::cluster::RouteUrl;
-
 use super::task::{Origin, Task};
 use crate::clock;
-use crate::conn::{CloseReason, Conn};
-use crate::tls::Endpoint;
+use crate::conn::CloseReason;
+use crate::login::revalidate::Watch;
 
 impl Task {
     /// Runs the TLS handshake, if configured; returns `false` if it ended the connection.
@@ -39,6 +36,11 @@ impl Task {
         match done {
             Ok(session) => {
                 conn.io.encrypt(session, false);
+                if matches!(self.origin, Origin::Dialled { .. }) {
+                    let cluster = Arc::clone(&self.cluster);
+                    let pinned = move || Some(cluster.tls.load_full()?.options.pinned.clone());
+                    self.link.watch = Watch::dialled(&self.server, &conn, pinned);
+                }
                 self.link.deadline = Some(clock::mono() + self.cluster.current().auth_timeout_ns);
                 true
             }
@@ -52,54 +54,5 @@ impl Task {
                 false
             }
         }
-    }
-
-    /// Whether the other server's certificate admits it; `None` if certificates do not decide.
-    pub(super) fn is_known_by_certificate(&self) -> Option<bool> {
-        let endpoint = self.cluster.tls.load_full()?;
-        let routes = self.cluster.configured_routes();
-        let options = self.cluster.current();
-        admits(&endpoint, &self.link.conn, &routes, options.user.as_deref())
-    }
-}
-
-/// Whether the certificate of `conn` admits the other server, because it names one of the configured `urls`, or `user`.
-/// `None` if certificates do not decide.
-pub(crate) fn admits(
-    endpoint: &Endpoint,
-    conn: &Conn,
-    urls: &[RouteUrl],
-    user: Option<&str>,
-) -> Option<bool> {
-    let (map, check_urls) = (endpoint.options.map, endpoint.options.check_known_urls);
-    if !map && !check_urls {
-        return None;
-    }
-    let Some(peer) = conn.io.tls().and_then(|tls| tls.peer.as_ref()) else {
-        return Some(false);
-    };
-    let is_known = |name: &String| urls.iter().any(|url| names(name, url));
-    let is_user = user.is_some_and(|user| peer.names.stands_for(user));
-    Some((check_urls && peer.names.dns.iter().any(is_known)) || (map && is_user))
-}
-
-/// Whether a certificate name, which may begin with `*.`, matches the host of `url`.
-fn names(name: &str, url: &RouteUrl) -> bool {
-    let (name, host) = (name.to_lowercase(), url.host.to_lowercase());
-    match name.strip_prefix("*.") {
-        Some(rest) => host.split_once('.').is_some_and(|(_, host)| host == rest),
-        None => name == host,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn certificates_name_hosts_of_routes() {
-        let url = RouteUrl::parse("nats://N1.example.com:6222").unwrap();
-        assert!(names("n1.example.com", &url) && names("*.example.com", &url));
-        assert!(!names("*.com", &url) && !names("example.com", &url) && !names("*", &url));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use natterjack_auth::{Operation, Verdict, authorize};
+use natterjack_auth::access::Action;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_proto::encode;
 use natterjack_proto::route::{Forwarded, Interest, RouteOp};
@@ -191,14 +191,7 @@ impl Task {
             sub.reweigh(interest.weight);
             return;
         }
-        let export = Arc::clone(&self.cluster.live.load().export);
-        let verdict = authorize(
-            Some(&*export),
-            Operation::Announce,
-            interest.subject,
-            interest.queue,
-        );
-        if !verdict.is_allowed() {
+        if !route.allows(Action::Subscribe, interest.subject, interest.queue) {
             return;
         }
         let (conn, name) = (&self.link.conn, account_name(Some(&route.slot), interest.account));
@@ -212,7 +205,6 @@ impl Task {
                 route: Arc::clone(route),
                 weight: interest.weight.into(),
                 origin: interest.origin.map(Into::into),
-                export: (verdict == Verdict::Filtered).then_some(export),
             },
         );
         if self.subs.add(key, account, sub) {
@@ -230,6 +222,10 @@ impl Task {
         let Some(route) = &self.route else {
             return self.registered().map(drop);
         };
+        // A wildcard that may be announced can match subjects that may not be imported.
+        if !route.allows(Action::Publish, message.subject, None) {
+            return Ok(());
+        }
         let slot = Some(&route.slot);
         let (server, conn) = (&self.server, &self.link.conn);
         let find = || remote::account(server, conn, account_name(slot, message.account), message.subject);

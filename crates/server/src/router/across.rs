@@ -85,7 +85,7 @@ impl ImportPath<'_> {
     }
 }
 
-/// The message under an import's subject, with its encoded forms.
+/// The subject that a message is routed on in the importing account, with the message's encoded forms.
 #[derive(Debug)]
 pub(super) struct Renamed {
     stream: Arc<Stream>,
@@ -390,15 +390,9 @@ impl Lane {
         let mut renamed = known
             .filter(|renamed| Arc::ptr_eq(&renamed.stream, stream))
             .unwrap_or_else(|| {
-                let subject = if *message.subject == *to {
-                    stream.import.local_subject(to).into_owned()
-                } else {
-                    // A delivery of a consumer has the subject of the stored message.
-                    message.subject.to_vec()
-                };
                 Box::new(Renamed {
                     stream: Arc::clone(stream),
-                    subject,
+                    subject: stream.import.local_subject(to).into_owned(),
                     encoded: Encoded::default(),
                 })
             });
@@ -408,7 +402,7 @@ impl Lane {
             ..
         } = &mut *renamed;
         let subject: &[u8] = subject;
-        let heard = Routed { subject, ..*message };
+        let heard = message.renamed(to, subject);
         let mut held = None;
         if let Some(trace) = &mut self.trace {
             trace.stream_import(importer, subject);
@@ -421,16 +415,16 @@ impl Lane {
         }
         let taken = match &of.target {
             Target::Client(conn) => {
-                let outcome = self.hand_to_client(of, conn, &heard, inner);
+                let outcome = self.hand_to_client(of, conn, &heard, subject, inner);
                 if let Some(trace) = &mut self.trace {
                     trace.delivered(conn, shadow, outcome);
                 }
                 outcome.is_ok()
             }
             Target::Service(service) => service.on_message(&heard, self),
-            Target::Mqtt(to) => self.hand_to_mqtt(of, to, &heard),
+            Target::Mqtt(client) => self.hand_to_mqtt(of, client, &heard, subject),
             Target::Leaf(remote) => {
-                remote.leaf.takes(subject, &heard) && {
+                remote.leaf.takes(subject, of.queue.as_deref(), &heard) && {
                     let mut queues = of.queue.as_deref().unwrap_or_default().to_vec();
                     if !queues.is_empty() {
                         queues.push(b' ');

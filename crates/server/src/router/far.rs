@@ -141,7 +141,7 @@ impl Lane {
 
 impl<'a> Routed<'a> {
     /// The message with the subject `new` instead of `old`; a consumer's delivery keeps its own.
-    fn renamed(&self, old: &[u8], new: &'a [u8]) -> Self {
+    pub(super) fn renamed(&self, old: &[u8], new: &'a [u8]) -> Self {
         let subject = if *self.subject == *old { new } else { self.subject };
         Self { subject, ..*self }
     }

@@ -11,6 +11,7 @@ pub(crate) mod trace;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use natterjack_auth::access::Action;
 use natterjack_proto::encode;
 use natterjack_subject::sublist::{MatchSet, QueueMatch};
 
@@ -29,6 +30,12 @@ use trace::Undelivered;
 
 /// Prefix of clients' inboxes.
 const INBOX: &[u8] = b"_INBOX.";
+
+/// Whether the server acts on messages to `subject` by what their subject says.
+fn is_request_to_server(subject: &[u8]) -> bool {
+    const PREFIXES: [&[u8]; 4] = [b"$JS.API.", b"$JS.ACK.", b"$JS.FC.", b"$SYS.REQ."];
+    subject.first() == Some(&b'$') && PREFIXES.iter().any(|prefix| subject.starts_with(prefix))
+}
 
 /// Encoded forms of a message, with and without headers, made on demand.
 #[derive(Debug, Default)]
@@ -265,12 +272,22 @@ impl Lane {
     fn hand(&mut self, sub: &Arc<Sub>, message: &Routed<'_>, to: &[u8], encoded: &mut Encoded) -> bool {
         match &sub.target {
             Target::Client(conn) => {
-                let outcome = self.hand_to_client(sub, conn, message, encoded);
+                let outcome = self.hand_to_client(sub, conn, message, to, encoded);
                 if let Some(trace) = &mut self.trace {
                     trace.delivered(conn, sub, outcome);
                 }
                 outcome.is_ok()
             }
+            // A delivery shows the stored message's subject, for which nobody checked the sender's permissions.
+            Target::Service(_) if is_request_to_server(to) && *message.subject != *to => self.hand(
+                sub,
+                &Routed {
+                    subject: to,
+                    ..*message
+                },
+                to,
+                encoded,
+            ),
             Target::Service(service) if message.is_from_server() || message.crossed.is_some() => message
                 .without_asker(|message| {
                     if self.trace.is_some() {
@@ -284,13 +301,13 @@ impl Lane {
             Target::Route(remote)
                 if message.is_for_routes()
                     && !message.is_of(remote.origin.as_deref())
-                    && remote.may_get(to) =>
+                    && remote.route.allows(Action::Deliver, to, sub.queue.as_deref()) =>
             {
                 let peer = || Peer::Route(Arc::clone(&remote.route));
                 encoded.pass_on(&remote.route.conn, peer, sub.queue.as_deref());
                 remote.origin.is_some() || !self.is_ignored_by_api(sub, to)
             }
-            Target::Leaf(remote) if remote.leaf.takes(to, message) => {
+            Target::Leaf(remote) if remote.leaf.takes(to, sub.queue.as_deref(), message) => {
                 let peer = || Peer::Leaf(Arc::clone(&remote.leaf));
                 encoded.pass_on(&remote.leaf.conn, peer, sub.queue.as_deref());
                 true
@@ -304,7 +321,7 @@ impl Lane {
             }
             Target::Route(_) | Target::Leaf(_) | Target::Gateway(_) => false,
             Target::Across(across) => self.hand_across(sub, across, message, to, encoded),
-            Target::Mqtt(to) => self.hand_to_mqtt(sub, to, message),
+            Target::Mqtt(client) => self.hand_to_mqtt(sub, client, message, to),
         }
     }
 
@@ -319,10 +336,16 @@ impl Lane {
     }
 
     /// Delivers `message` to an MQTT client.
-    pub(super) fn hand_to_mqtt(&mut self, sub: &Sub, to: &Subscriber, message: &Routed<'_>) -> bool {
-        let outcome = to.hand(sub, message, self);
+    pub(super) fn hand_to_mqtt(
+        &mut self,
+        sub: &Sub,
+        client: &Subscriber,
+        message: &Routed<'_>,
+        to: &[u8],
+    ) -> bool {
+        let outcome = client.hand(sub, message, to, self);
         if let Some(trace) = &mut self.trace {
-            trace.delivered(&to.conn, sub, outcome);
+            trace.delivered(&client.conn, sub, outcome);
         }
         outcome.is_ok()
     }
@@ -332,6 +355,7 @@ impl Lane {
         sub: &Arc<Sub>,
         conn: &Arc<Conn>,
         message: &Routed<'_>,
+        to: &[u8],
         encoded: &mut Encoded,
     ) -> Result<(), Undelivered> {
         if let Some(from) = message.from
@@ -340,7 +364,9 @@ impl Lane {
         {
             return Err(Undelivered::NoEcho);
         }
-        if sub.filtered.load(Ordering::Relaxed) && !conn.may_receive(message.subject, sub.queue.as_deref()) {
+        if sub.filtered.load(Ordering::Relaxed)
+            && !conn.may_receive(to, message.subject, sub.queue.as_deref())
+        {
             return Err(Undelivered::SubscriptionDenied);
         }
         if sub.closed.load(Ordering::Relaxed) {

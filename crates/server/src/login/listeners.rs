@@ -1,0 +1,322 @@
+//! The users and the TLS settings of each listener, derived from the configuration.
+
+use std::borrow::Cow;
+use std::sync::{Arc, LazyLock};
+
+use natterjack_auth::proxy::Proxies;
+use natterjack_auth::users::{KnownServers, Users};
+use natterjack_auth::{Directory, GLOBAL_ACCOUNT, User};
+use natterjack_config::cluster::RouteUrl;
+use natterjack_config::leafnodes::LeafNodes;
+use natterjack_config::options::Secret;
+use natterjack_config::{Options, Tls};
+use natterjack_subject::names::random_name;
+
+use crate::conn::{Conn, Kind};
+use crate::live::Live;
+use crate::server::Server;
+use crate::tls::Endpoint;
+
+/// The user of all clients if only the system account has users. It stays the same at a reload, so that no client is
+/// disconnected.
+static EVERYBODY: LazyLock<User> = LazyLock::new(|| {
+    let token = |length| {
+        let mut letters = String::new();
+        random_name(length, &mut rand::random, &mut letters);
+        letters
+    };
+    User {
+        name: format!("nats-{}", token(8)),
+        password: token(32),
+        account: GLOBAL_ACCOUNT.into(),
+        ..User::default()
+    }
+});
+
+/// The users of the listeners for clients and leaf nodes. Listeners without settings of their own share the server's.
+#[derive(Debug)]
+pub(crate) struct Listeners {
+    pub(crate) client: Arc<Users>,
+    pub(crate) websocket: Arc<Users>,
+    pub(crate) mqtt: Arc<Users>,
+    leaf: Arc<Users>,
+    leaf_by_websocket: Arc<Users>,
+    /// The proxies of leaf nodes, if `leafnodes { authorization }` has users.
+    leaf_proxies: Option<Proxies>,
+}
+
+/// The user or token of an `authorization` block without a list, and the listener's `no_auth_user`.
+struct Own<'a> {
+    user: Option<&'a str>,
+    password: Option<&'a str>,
+    token: Option<&'a str>,
+    no_auth_user: Option<&'a String>,
+}
+
+impl Listeners {
+    pub(crate) fn new(live: &Live) -> Self {
+        let (options, mqtt) = (&live.options, &live.mqtt);
+        let websocket = live.tls.websocket.as_ref().map(|port| &port.options);
+        let leaf_directory = leaf_directory(&live.leafnodes);
+        let (mut mapped, leaf_mapped) = mapped_connection_types(live);
+        if leaf_directory.is_none() {
+            mapped.extend(&leaf_mapped);
+        }
+        let users = |own: &Own<'_>| {
+            Arc::new(match live.trust {
+                Some(_) => Users::default(),
+                None => users(options, own, &mapped),
+            })
+        };
+        let authorization = &options.authorization;
+        let of_server = Own {
+            user: authorization.user.as_deref(),
+            password: authorization.password.as_deref(),
+            token: authorization.token.as_deref(),
+            no_auth_user: options.no_auth_user.as_ref(),
+        };
+        let client = users(&of_server);
+        let with_no_auth_user = |no_auth_user: Option<&String>| match no_auth_user {
+            Some(_) => users(&Own {
+                no_auth_user,
+                ..of_server
+            }),
+            None => Arc::clone(&client),
+        };
+        let leaf_own = leaf_directory.map(|directory| Arc::new(Users::new(directory, None, leaf_mapped)));
+        let websocket_guest = websocket.and_then(|own| own.no_auth_user.as_ref());
+        Self {
+            websocket: match websocket.filter(|own| own.has_own_logins()) {
+                Some(own) => users(&Own {
+                    user: own.user.as_deref(),
+                    password: own.password.as_ref().map(Secret::expose),
+                    token: own.token.as_ref().map(Secret::expose),
+                    no_auth_user: websocket_guest,
+                }),
+                None => Arc::clone(&client),
+            },
+            mqtt: if mqtt.has_own_login() {
+                users(&Own {
+                    user: mqtt.user.as_deref(),
+                    password: mqtt.password.as_deref(),
+                    token: mqtt.token.as_deref(),
+                    no_auth_user: None,
+                })
+            } else {
+                with_no_auth_user(mqtt.no_auth_user.as_ref())
+            },
+            leaf: leaf_own.clone().unwrap_or_else(|| Arc::clone(&client)),
+            leaf_proxies: leaf_own.as_ref().map(|users| leaf_proxies(live, users)),
+            leaf_by_websocket: leaf_own.unwrap_or_else(|| with_no_auth_user(websocket_guest)),
+            client,
+        }
+    }
+
+    /// Whether `leafnodes { authorization }` has users.
+    pub(crate) const fn has_leaf_users(&self) -> bool {
+        self.leaf_proxies.is_some()
+    }
+}
+
+/// The connection types on which the certificate names the user: those of clients, and those of leaf nodes. MQTT and leaf
+/// nodes that come by WebSocket present their certificate to that listener, so its `verify_and_map` counts for them too.
+fn mapped_connection_types(live: &Live) -> (Vec<&'static str>, Vec<&'static str>) {
+    let maps = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.map);
+    let websocket = live.tls.websocket.as_ref().map(|port| maps(&port.options.tls));
+    let mqtt = (live.mqtt.port != 0).then(|| maps(&live.mqtt.tls));
+    let leaf = (live.leafnodes.port != 0).then(|| maps(&live.leafnodes.tls));
+    let by_websocket = |own: Option<bool>| own.zip(websocket).map(|(own, websocket)| own || websocket);
+    let chosen = |types: &[(&'static str, Option<bool>)]| {
+        let mapped = types.iter().filter(|(_, maps)| *maps == Some(true));
+        mapped.map(|(name, _)| *name).collect()
+    };
+    let clients = [
+        ("STANDARD", Some(maps(&live.tls.encryption.tls))),
+        ("WEBSOCKET", websocket),
+        ("MQTT", mqtt),
+        ("MQTT_WS", by_websocket(mqtt)),
+    ];
+    (
+        chosen(&clients),
+        chosen(&[("LEAFNODE", leaf), ("LEAFNODE_WS", by_websocket(leaf))]),
+    )
+}
+
+/// Adds `user` under its key or name; one without an account belongs to the global one.
+fn add(directory: &mut Directory, mut user: User) {
+    if user.account.is_empty() {
+        user.account = GLOBAL_ACCOUNT.into();
+    }
+    match user.nkey.clone() {
+        Some(key) => directory.nkeys.insert(key, user),
+        None => directory.users.insert(user.name.clone(), user),
+    };
+}
+
+/// The users of `options`, on a listener with the settings `own`.
+fn users(options: &Options, own: &Own<'_>, mapped: &[&'static str]) -> Users {
+    let default = &options.authorization.default_permissions;
+    let mut directory = Directory {
+        token: own.token.map(str::to_owned),
+        no_auth_user: own.no_auth_user.cloned(),
+        default_permissions: default.clone(),
+        ..Directory::default()
+    };
+    let single = own.user.map(|name| User {
+        name: name.into(),
+        password: own.password.unwrap_or_default().into(),
+        ..User::default()
+    });
+    let global = single.iter().chain(&options.authorization.users);
+    let of_accounts = options.accounts.iter().flat_map(|account| {
+        let users = account.users.iter();
+        users.map(|user| (user, &account.default_permissions))
+    });
+    for (user, default) in global.map(|user| (user, default)).chain(of_accounts) {
+        let permissions = user.permissions.clone().or_else(|| default.clone());
+        add(
+            &mut directory,
+            User {
+                permissions,
+                ..user.clone()
+            },
+        );
+    }
+    let has_own = own.user.is_some() || own.token.is_some() || own.no_auth_user.is_some();
+    if !has_own && options.names_only_the_system_account() {
+        directory.no_auth_user = Some(EVERYBODY.name.clone());
+        add(&mut directory, EVERYBODY.clone());
+    }
+    Users::new(directory, own.user, mapped.to_vec())
+}
+
+/// The users of `leafnodes { authorization }`, if it has any.
+fn leaf_directory(options: &LeafNodes) -> Option<Directory> {
+    let mut directory = Directory::default();
+    for user in options.users.iter().chain(&options.user) {
+        add(&mut directory, user.clone());
+    }
+    directory.requires_auth().then_some(directory)
+}
+
+/// The trusted proxies, and those of the leaf nodes' own `users` that must come through one.
+fn leaf_proxies(live: &Live, users: &Users) -> Proxies {
+    let options = &live.leafnodes;
+    let mut proxies = Proxies::default();
+    proxies.trusted.clone_from(&live.logins.proxies.trusted);
+    proxies.users.clone_from(&options.proxied_users);
+    if options.proxy_required {
+        proxies.users.extend(users.named().map(|user| user.name.clone()));
+        proxies
+            .users
+            .extend(options.user.iter().filter_map(|user| user.nkey.clone()));
+    }
+    proxies
+}
+
+/// The account of a connection that logs in without a user, if that is not the global one.
+pub(super) fn default_account(server: &Server, conn: &Conn) -> Option<String> {
+    let leafs = server.leafnodes.get().filter(|_| conn.kind() == Kind::Leaf)?;
+    Some(leafs.options.account.clone()).filter(|account| !account.is_empty())
+}
+
+/// The listener that a connection came by.
+pub(super) struct Port<'a> {
+    pub(super) users: Arc<Users>,
+    pub(super) proxies: Cow<'a, Proxies>,
+    /// Whether the server's operators and auth callout apply, as opposed to the listener's own users alone.
+    pub(super) is_shared: bool,
+    /// TLS of a listener for clients.
+    client_tls: Option<&'a Endpoint>,
+    /// TLS of a listener for servers.
+    server_tls: Option<Arc<Endpoint>>,
+}
+
+impl<'a> Port<'a> {
+    pub(super) fn of(server: &Server, live: &'a Live, conn: &Conn) -> Self {
+        let listeners = live.listeners();
+        let mut port = Self {
+            users: Arc::clone(live.users()),
+            proxies: Cow::Borrowed(&live.logins.proxies),
+            is_shared: true,
+            client_tls: live.endpoint_of(conn),
+            server_tls: None,
+        };
+        match (conn.kind(), server.cluster.get(), server.gateways.get()) {
+            (Kind::Mqtt, ..) => port.users = Arc::clone(&listeners.mqtt),
+            (Kind::Leaf, ..) => {
+                if conn.io.websocket().is_some() {
+                    port.users = Arc::clone(&listeners.leaf_by_websocket);
+                } else {
+                    port.users = Arc::clone(&listeners.leaf);
+                    port.server_tls = server.leafnodes.get().and_then(|leafs| leafs.tls.load_full());
+                }
+                if let Some(own) = &listeners.leaf_proxies {
+                    (port.proxies, port.is_shared) = (Cow::Borrowed(own), false);
+                }
+            }
+            (Kind::Route, Some(cluster), _) => {
+                let options = cluster.current();
+                let (user, password) = (options.user.as_deref(), options.password.as_ref());
+                port = Self::of_servers(cluster.tls.load_full(), user, password, options.routes.iter());
+            }
+            (Kind::Gateway, _, Some(gateways)) => {
+                let options = &gateways.options;
+                let (user, password) = (options.user.as_deref(), options.password.as_ref());
+                let urls = options.remotes.iter().flat_map(|remote| &remote.urls);
+                port = Self::of_servers(gateways.tls.load().all.clone(), user, password, urls);
+            }
+            _ => {}
+        }
+        port
+    }
+
+    /// A route or gateway listener. Where certificates decide, `user` is the name in them and there is no password.
+    fn of_servers<'u>(
+        tls: Option<Arc<Endpoint>>,
+        user: Option<&str>,
+        password: Option<&Secret>,
+        urls: impl Iterator<Item = &'u RouteUrl>,
+    ) -> Self {
+        let users = match tls.as_ref().map(|tls| &tls.options) {
+            Some(tls) if tls.map || tls.check_known_urls => Users::servers(KnownServers {
+                user: user.filter(|_| tls.map).map(str::to_owned),
+                hosts: urls
+                    .filter(|_| tls.check_known_urls)
+                    .map(|url| url.host.clone())
+                    .collect(),
+            }),
+            _ => {
+                let (mut directory, password) = (Directory::default(), password.map(Secret::expose));
+                match user {
+                    Some(name) => {
+                        let (name, password) = (name.into(), password.unwrap_or_default().into());
+                        add(
+                            &mut directory,
+                            User {
+                                name,
+                                password,
+                                ..User::default()
+                            },
+                        );
+                    }
+                    // A password without a user is a token, whatever name comes with it.
+                    None => directory.token = password.map(str::to_owned),
+                }
+                Users::new(directory, user, Vec::new())
+            }
+        };
+        Self {
+            users: Arc::new(users),
+            proxies: Cow::default(),
+            is_shared: false,
+            client_tls: None,
+            server_tls: tls,
+        }
+    }
+
+    /// TLS of the listener, if it has any.
+    pub(super) fn endpoint(&self) -> Option<&Endpoint> {
+        self.server_tls.as_deref().or(self.client_tls)
+    }
+}

@@ -1,0 +1,341 @@
+//! The login of every kind of connection. `natterjack_auth::listener` decides; [`Login::run`] waits for whatever it asks
+//! for: a password hash, an account's JWT, an auth callout.
+//!
+//! A connection is revalidated by running its login again (`revalidate.rs`).
+
+pub(crate) mod limits;
+pub(crate) mod listeners;
+pub(crate) mod revalidate;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use natterjack_auth::Credentials;
+use natterjack_auth::jwt::callout::{Approval, Service};
+use natterjack_auth::jwt::{Admission, Moment, Refusal};
+use natterjack_auth::listener::{Attempt, Denial, Evidence, Grant, Listener, Step};
+use natterjack_auth::proxy::Passage;
+use natterjack_proto::{Connect, ServerError};
+use tokio::time::timeout;
+
+use crate::account::Account;
+use crate::callout::applicant::{Applicant, home};
+use crate::conn::{CloseReason, Conn, named_by};
+use crate::live::Live;
+use crate::server::Server;
+use crate::{clock, operator, system};
+use listeners::Port;
+
+/// A connection with the credentials that it presented.
+#[derive(Debug)]
+pub(crate) struct Login {
+    server: Arc<Server>,
+    conn: Arc<Conn>,
+    pub(crate) presented: Connect,
+    /// The nonce that it was asked to sign.
+    nonce: String,
+    pub(crate) evidence: Evidence,
+    /// Whether it is logged in with these credentials already.
+    pub(crate) is_revalidation: bool,
+}
+
+/// A successful login.
+#[derive(Debug)]
+pub(crate) struct Admitted {
+    pub(crate) grant: Grant,
+    pub(crate) account: Arc<Account>,
+}
+
+/// A failed login, and how its connection ends.
+#[derive(Debug)]
+pub(crate) struct Denied {
+    /// The error for the other side, if it gets one.
+    pub(crate) error: Option<ServerError>,
+    pub(crate) reason: CloseReason,
+    /// The account of the auth callout that is told, and the reason that it gets.
+    callout: Option<(String, String)>,
+}
+
+impl Denied {
+    const fn new(error: Option<ServerError>, reason: CloseReason) -> Self {
+        Self {
+            error,
+            reason,
+            callout: None,
+        }
+    }
+
+    pub(crate) const fn violation(reason: CloseReason) -> Self {
+        Self::new(Some(ServerError::AuthorizationViolation), reason)
+    }
+
+    const fn timeout() -> Self {
+        Self::new(
+            Some(ServerError::AuthenticationTimeout),
+            CloseReason::AuthenticationTimeout,
+        )
+    }
+
+    /// Whether the credentials were refused, as opposed to a login that has ended or timed out.
+    pub(crate) const fn is_violation(&self) -> bool {
+        matches!(self.error, Some(ServerError::AuthorizationViolation))
+    }
+
+    /// Publishes the refusal in the account of the auth callout, if there is one.
+    pub(crate) fn notify_callout(&self, server: &Arc<Server>, conn: &Conn) {
+        if let Some((account, reason)) = &self.callout {
+            system::on_refused_by(server, conn, account, reason);
+        }
+    }
+}
+
+/// Waits for `future` until `deadline`, monotonic nanoseconds.
+async fn before<T>(deadline: Option<u64>, future: impl Future<Output = T>) -> Result<T, Denied> {
+    let Some(deadline) = deadline else {
+        return Ok(future.await);
+    };
+    let left = Duration::from_nanos(deadline.saturating_sub(clock::mono()));
+    timeout(left, future).await.map_err(|_| Denied::timeout())
+}
+
+/// An empty field counts as absent, as in nats-server.
+fn given(text: &Option<String>) -> Option<&str> {
+    text.as_deref().filter(|text| !text.is_empty())
+}
+
+impl Login {
+    pub(crate) fn new(server: &Arc<Server>, conn: &Arc<Conn>, presented: Connect, nonce: &str) -> Self {
+        Self {
+            server: Arc::clone(server),
+            conn: Arc::clone(conn),
+            presented,
+            nonce: nonce.to_owned(),
+            evidence: Evidence::default(),
+            is_revalidation: false,
+        }
+    }
+
+    /// Decides about the connection. `deadline` limits the waits for a hash and an account; an auth callout has its own
+    /// timeout. Each step reads the configuration anew, so the result holds for the one in force when this returns.
+    ///
+    /// # Errors
+    /// The connection is refused, and the cause logged.
+    pub(crate) async fn run(&mut self, deadline: Option<u64>) -> Result<Admitted, Denied> {
+        let mut fetched = None;
+        loop {
+            match self.step()? {
+                Step::Admit(grant) => return self.admit(grant),
+                Step::Check(check) => {
+                    let result = self.server.password_checks.submit(check.clone());
+                    let identity = before(deadline, result).await?.map_err(|_| Denied::timeout())?;
+                    self.evidence.password = Some((check, identity.is_some()));
+                }
+                Step::Ask(service, token) => {
+                    // Boxed: most logins never need the room.
+                    let approval = Box::pin(self.ask(service, token)).await?;
+                    self.evidence.approval = Some(Arc::new(approval));
+                }
+                Step::Refuse(denial) => {
+                    let missing = match &denial {
+                        Denial::Token(refusal) if !self.is_revalidation => refusal.account(),
+                        _ => None,
+                    };
+                    let missing = missing.filter(|account| fetched.as_deref() != Some(*account));
+                    let Some(fetch) = missing.and_then(|account| operator::fetch(&self.server, account))
+                    else {
+                        return Err(self.refuse(&denial));
+                    };
+                    fetched = missing.map(str::to_owned);
+                    before(deadline, operator::ended(fetch)).await?;
+                }
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<Step, Denied> {
+        let live = self.server.live_for(&self.conn);
+        let port = Port::of(&self.server, &live, &self.conn);
+        let peer = self.conn.io.tls().map(|tls| tls.peer.as_ref());
+        let endpoint = port.endpoint();
+        if let (Some(endpoint), Some(peer)) = (endpoint, peer)
+            && !endpoint.accepts(peer)
+        {
+            return Err(revalidate::unpinned(&self.conn));
+        }
+        let is_verified = endpoint.is_some_and(|tls| tls.options.verify);
+        let presented = &self.presented;
+        let attempt = Attempt {
+            kind: self.conn.connection_type(),
+            credentials: Credentials {
+                user: given(&presented.user),
+                password: given(&presented.pass),
+                token: given(&presented.auth_token),
+                nkey: given(&presented.nkey),
+                signature: given(&presented.sig),
+                nonce: &self.nonce,
+                other: given(&presented.jwt).is_some(),
+            },
+            jwt: presented.jwt.as_deref(),
+            proxy_signature: given(&presented.proxy_sig),
+            certificate: peer.flatten().filter(|_| is_verified).map(|peer| &peer.names),
+            address: Some(self.conn.client().ip()),
+        };
+        let listener = Listener {
+            users: &port.users,
+            trust: live.trust.as_deref().filter(|_| port.is_shared),
+            callout: live.logins.callout.as_ref().filter(|_| port.is_shared),
+            proxies: &port.proxies,
+            home: &|name| home(&live, name),
+        };
+        let now = Moment::at(clock::unix_s(), &clock::second_of_day);
+        let step = listener.log_in(&attempt, &mut self.evidence, &now);
+        if let Passage::Trusted(key) = &self.evidence.passage {
+            self.conn.facts.lock().proxy = Some(key.clone());
+        }
+        Ok(step)
+    }
+
+    fn admit(&self, mut grant: Grant) -> Result<Admitted, Denied> {
+        if !self.is_revalidation {
+            self.log_certificate();
+        }
+        let identity = &mut grant.identity;
+        if grant.approval.is_some() && identity.user.is_none() {
+            identity.user = named_by(&self.credentials(), None);
+        } else if identity.user.is_none()
+            && let Some(account) = listeners::default_account(&self.server, &self.conn)
+        {
+            identity.account = account;
+        }
+        // Old clients may name an account in CONNECT; nats-server refuses that today.
+        let names_account = !self.presented.account.is_empty() || self.presented.new_account;
+        match self.server.accounts.configured(&identity.account) {
+            Some(account) if !names_account => Ok(Admitted { grant, account }),
+            _ => Err(Denied::violation(CloseReason::AuthenticationFailure)),
+        }
+    }
+
+    fn log_certificate(&self) {
+        let Some((user, by)) = &self.evidence.certified else {
+            return;
+        };
+        let label = self.conn.label();
+        let peer = self.conn.io.tls().and_then(|tls| tls.peer.as_ref());
+        if peer.is_some_and(|peer| peer.shown.len() > 1) {
+            tracing::debug!("{label} - Multiple peer certificates found, selecting first");
+        }
+        tracing::debug!("{label} - Using {by} for auth [{user:?}]");
+        if let Some(sent) = given(&self.presented.user).filter(|sent| sent != user) {
+            tracing::warn!("User {sent:?} found in connect proto, but user required from cert");
+        }
+    }
+
+    /// The presented CONNECT, with the user that the certificate maps to.
+    pub(crate) fn credentials(&self) -> Connect {
+        let mut connect = self.presented.clone();
+        if let Some((user, _)) = &self.evidence.certified {
+            connect.user = Some(user.clone());
+        }
+        connect
+    }
+
+    /// The CONNECT as monitoring and the log show it after `grant`: an auth callout replaces the credentials.
+    pub(crate) fn shown(&self, grant: &Grant) -> Connect {
+        let mut connect = self.credentials();
+        if let Some(approval) = &grant.approval {
+            connect.jwt = None;
+            if let Some(name) = &approval.identity.user {
+                connect.user = Some(name.clone());
+                (connect.nkey, connect.auth_token) = (None, None);
+            }
+        }
+        connect
+    }
+
+    /// Asks the auth callout, once: an answer that names a missing account is judged again when that has been fetched.
+    async fn ask(&self, service: Service, token: Option<Arc<Admission>>) -> Result<Approval, Denied> {
+        let refused = || Denied::violation(CloseReason::AuthenticationFailure);
+        let inquiry =
+            self.as_applicant(|applicant| applicant.inquire(service, token.as_deref(), &self.credentials()));
+        let mut inquiry = inquiry.ok_or_else(refused)?;
+        let answer = inquiry.answer().await;
+        let judge = || self.as_applicant(|applicant| applicant.judge(&inquiry, answer.as_deref()));
+        let mut judged = judge();
+        let missing = judged
+            .as_ref()
+            .err()
+            .and_then(|rejection| rejection.missing.as_deref());
+        if let Some(fetch) = missing.and_then(|account| operator::fetch(&self.server, account)) {
+            operator::ended(fetch).await;
+            judged = judge();
+        }
+        judged.map_err(|rejection| {
+            if !rejection.text.is_empty() {
+                tracing::warn!("{}", rejection.text);
+            }
+            Denied {
+                callout: Some((inquiry.question.service().account().to_owned(), rejection.text)),
+                ..refused()
+            }
+        })
+    }
+
+    fn as_applicant<T>(&self, act: impl FnOnce(&Applicant<'_>) -> T) -> T {
+        let live = self.server.live_for(&self.conn);
+        let port = Port::of(&self.server, &live, &self.conn);
+        act(&Applicant {
+            server: &self.server,
+            live: &live,
+            conn: &self.conn,
+            nonce: &self.nonce,
+            endpoint: port.endpoint(),
+            is_proxied: self.evidence.passage.is_trusted(),
+        })
+    }
+
+    /// Logs `denial`, and chooses the error for it.
+    fn refuse(&self, denial: &Denial) -> Denied {
+        let label = self.conn.label();
+        match denial {
+            Denial::Credentials => {}
+            Denial::Token(Refusal::Source(_) | Refusal::Times) => tracing::error!("{label} - {denial}"),
+            _ => tracing::debug!("{label} - {denial}"),
+        }
+        if matches!(denial, Denial::Token(Refusal::Pinned(_))) {
+            self.server.counters.unpinned.fetch_add(1, Ordering::Relaxed);
+        }
+        let mut denied = match (denial, self.is_revalidation) {
+            (Denial::UntrustedProxy, _) => return Denied::violation(CloseReason::ProxyNotTrusted),
+            (Denial::ProxyRequired, _) => Denied::violation(CloseReason::ProxyRequired),
+            (Denial::Token(Refusal::Revoked), true) => Denied::new(
+                Some(ServerError::UserAuthenticationRevoked),
+                CloseReason::CredentialsRevoked,
+            ),
+            (Denial::Token(Refusal::AccountExpired(_)), true) => Denied::new(
+                Some(ServerError::AccountAuthenticationExpired),
+                CloseReason::AuthenticationExpired,
+            ),
+            (Denial::Token(Refusal::Issuer) | Denial::ScopeChanged, true) => {
+                Denied::new(None, CloseReason::AuthenticationFailure)
+            }
+            _ => Denied::violation(CloseReason::AuthenticationFailure),
+        };
+        let live = self.server.live_for(&self.conn);
+        if let Some(account) = self.callout_account(&live) {
+            let reason = match denial {
+                Denial::ProxyRequired => "Proxy connection required",
+                _ => denied.reason.text(),
+            };
+            denied.callout = Some((account, reason.to_owned()));
+        }
+        denied
+    }
+
+    /// The account of the configured auth callout, if this connection's listener uses it.
+    fn callout_account(&self, live: &Live) -> Option<String> {
+        let callout = live.logins.callout.as_ref()?;
+        let is_used = Port::of(&self.server, live, &self.conn).is_shared;
+        is_used.then(|| callout.account.clone())
+    }
+}

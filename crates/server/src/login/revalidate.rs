@@ -1,0 +1,153 @@
+//! Revalidation of open connections after a reload, an account push or an expiry.
+//!
+//! [`all`] wakes every connection. A client's own task runs its [`Login`] again (`conn/refresh.rs`); a leaf node, route or
+//! gateway has a [`Watch`] for that, so that its task spends no time on it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_auth::Identity;
+use natterjack_proto::route::RouteConnect;
+use natterjack_proto::{Connect, encode};
+use tokio::task::AbortHandle;
+use tokio::time::timeout;
+
+use super::limits::{expired, time_left};
+use super::{Denied, Login};
+use crate::conn::{CloseReason, Conn};
+use crate::server::Server;
+use crate::server_link::{Refused, ServerLink, say};
+
+/// Longest wait for an expiry before the wall clock, which may be set meanwhile, is read again.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Checks all connections against the configuration in force. Call it once the whole change is in place.
+pub(crate) fn all(server: &Server) {
+    for conn in server.connections() {
+        conn.outbound.wake.notify_one();
+    }
+    server.revalidations.send_replace(());
+}
+
+/// The task that revalidates a connection to another server. Dropping this ends it.
+#[derive(Debug)]
+pub(crate) struct Watch(AbortHandle);
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Watch {
+    /// Closes an accepted connection once its `login` fails, expires, or gives another identity than `identity`. A leaf node
+    /// learns its account and permissions only in the handshake, so it has to reconnect for new ones.
+    pub(crate) fn accepted(mut login: Login, identity: Identity) -> Self {
+        login.is_revalidation = true;
+        let task = tokio::spawn(async move {
+            let denied = until_denied(&mut login, &identity).await;
+            close(&login.conn, &denied);
+            denied.notify_callout(&login.server, &login.conn);
+        });
+        Self(task.abort_handle())
+    }
+
+    /// Closes a connection that this server dialled once `pinned`, the present `pinned_certs`, leave its certificate out.
+    pub(crate) fn dialled(
+        server: &Server,
+        conn: &Arc<Conn>,
+        pinned: impl Fn() -> Option<BTreeSet<String>> + Send + 'static,
+    ) -> Option<Self> {
+        let peer = conn.io.tls()?.peer.as_ref();
+        let key = peer
+            .and_then(|peer| peer.shown.first())
+            .map(|own| own.key.clone());
+        let (conn, mut changes) = (Arc::clone(conn), server.revalidations.subscribe());
+        let task = tokio::spawn(async move {
+            loop {
+                let pinned = pinned().unwrap_or_default();
+                if !pinned.is_empty() && !key.as_ref().is_some_and(|key| pinned.contains(key)) {
+                    return close(&conn, &unpinned(&conn));
+                }
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+        Some(Self(task.abort_handle()))
+    }
+}
+
+async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
+    let mut changes = login.server.revalidations.subscribe();
+    // The first round covers a change during the handshake.
+    loop {
+        let grant = match login.run(None).await {
+            Ok(admitted) => admitted.grant,
+            Err(denied) => return denied,
+        };
+        if (&grant.identity.account, &grant.identity.permissions)
+            != (&identity.account, &identity.permissions)
+        {
+            tracing::info!("{} - Account or permissions changed, closing", login.conn.label());
+            return Denied::violation(CloseReason::AuthenticationFailure);
+        }
+        loop {
+            let left = match grant.expires().map(|expiry| time_left(expiry).ok_or(expiry)) {
+                None => WAIT_MAX,
+                Some(Ok(left)) => left.min(WAIT_MAX),
+                Some(Err(expiry)) => {
+                    return Denied::new(Some(expired(expiry)), CloseReason::AuthenticationExpired);
+                }
+            };
+            // The login holds the server, and so the sender.
+            if timeout(left, changes.changed()).await.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+fn close(conn: &Conn, denied: &Denied) {
+    if let Some(error) = &denied.error {
+        let mut line = Vec::new();
+        encode::err(&mut line, error);
+        say(conn, &line);
+    }
+    conn.close(denied.reason);
+}
+
+/// Logs that the certificate of `conn` has been taken out of `pinned_certs`.
+pub(super) fn unpinned(conn: &Conn) -> Denied {
+    tracing::info!("{} - Certificate is no longer pinned, closing", conn.label());
+    Denied::new(None, CloseReason::TlsHandshakeFailure)
+}
+
+/// Logs in the route or gateway that has sent `connect` on `link`, and watches it from then on.
+///
+/// # Errors
+/// It is refused.
+pub(crate) async fn admit_server(
+    server: &Arc<Server>,
+    link: &mut ServerLink,
+    connect: &RouteConnect,
+) -> Result<(), Refused> {
+    let presented = Connect {
+        user: Some(connect.user.clone()),
+        pass: Some(connect.pass.clone()),
+        auth_token: Some(connect.pass.clone()),
+        ..Connect::default()
+    };
+    let mut login = Login::new(server, &link.conn, presented, "");
+    match login.run(None).await {
+        Ok(admitted) => {
+            link.watch = Some(Watch::accepted(login, admitted.grant.identity));
+            Ok(())
+        }
+        Err(denied) => Err(Refused {
+            text: denied.error.map(|error| error.text()),
+            reason: denied.reason,
+        }),
+    }
+}

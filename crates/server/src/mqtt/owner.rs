@@ -1,0 +1,68 @@
+//! Protects a persistent session from users with fewer rights than its owner.
+//!
+//! Any user of an account may connect with any client id, as MQTT has it, and a device keeps its session when its
+//! credentials are replaced. But a user who could not have made a subscription of the session must not end it, nor
+//! acknowledge its messages.
+
+use natterjack_auth::Verdict;
+use natterjack_mqtt::record;
+use serde::{Deserialize, Serialize};
+
+use super::client::Client;
+use super::session::parts;
+
+/// The user that a session belongs to.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    user: String,
+    /// The subjects that it is denied. A user with the same ones takes nothing away by discarding such messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    denied: Vec<String>,
+}
+
+/// A session as it is stored. Other servers ignore the owner, and their records have none.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    #[serde(flatten)]
+    pub(super) session: record::Session,
+    #[serde(default, rename = "nj_owner", skip_serializing_if = "Option::is_none")]
+    pub(super) owner: Option<Owner>,
+}
+
+impl Client {
+    /// This client as the owner of a session; `None` without a user.
+    pub(super) fn as_owner(&self) -> Option<Owner> {
+        let facts = self.conn.facts.lock();
+        let denied = facts.permissions.iter().flat_map(|own| &own.subscribe.deny);
+        let denied = denied.map(|rule| String::from_utf8_lossy(rule.subject.as_bytes()).into_owned());
+        Some(Owner {
+            user: facts.user.clone()?,
+            denied: denied.collect(),
+        })
+    }
+
+    /// Whether the subscription to `subject` in a session of `owner` is another user's, and beyond this client's rights.
+    pub(super) fn is_protected(&self, owner: Option<&Owner>, subject: &str) -> bool {
+        let own = self.as_owner().unwrap_or_default();
+        let is_beyond = |verdict| match (verdict, owner) {
+            (Verdict::Allowed, _) => false,
+            (Verdict::Filtered, owner) => owner.is_some_and(|owner| owner.denied != own.denied),
+            _ => true,
+        };
+        owner.is_none_or(|owner| owner.user != own.user)
+            && (parts(subject).iter()).any(|(subject, _)| is_beyond(self.guest.verdict(subject.as_bytes())))
+    }
+
+    /// Whether `record` has a subscription that this client must leave alone.
+    pub(super) fn has_protected(&self, record: &Record) -> bool {
+        let mut subjects = record.session.subs.keys();
+        !record.session.clean && subjects.any(|subject| self.is_protected(record.owner.as_ref(), subject))
+    }
+
+    /// Whether the client's session has a subscription to `subject` that it must leave alone.
+    pub(super) fn must_leave(&self, subject: &str) -> bool {
+        self.session.as_ref().is_some_and(|session| {
+            session.record.subs.contains_key(subject) && self.is_protected(session.owner.as_ref(), subject)
+        })
+    }
+}

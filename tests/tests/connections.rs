@@ -1,5 +1,6 @@
 //! Clients of core NATS: limits on connections and input, and the handling of slow or broken clients.
 
+mod access;
 mod advisories_access;
 mod auth;
 mod before_login;

@@ -1,0 +1,561 @@
+//! Connection kind by rule. A restricted party and an unrestricted client exchange messages, and what arrives is compared
+//! with a model of sets. Subjects towards the client begin with `up.`, those towards the party with `down.`.
+
+use std::time::Duration;
+
+use natterjack_tests::{Outcome, Server, run_within, within};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::setup::{LIMIT, Ports, Program, TEST_LIMIT, programs, start};
+use super::wire::{Credentials, Listener, Wire, unique};
+
+const SUBJECTS: [&str; 4] = ["a.x", "a.y", "b.x", "b.y"];
+/// The filter that matches all of [`SUBJECTS`].
+const WIDE: &str = "*.*";
+/// Subjects of servers among themselves, for which no allow list here has an entry.
+const INTERNAL: [&str; 6] = [
+    "$JS.ACK.S.c.1.1.1.1.0",
+    "_R_.abc.def",
+    "_GR_.aaaaaa.bbbbbb.up.b.y",
+    "$GR.aaaa.x",
+    "$NRG.x",
+    "$LDS.x",
+];
+/// Time after which a probe for interest is sent again.
+const PROBE: Duration = Duration::from_millis(20);
+
+/// The way between the party and the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// The party is a user on this listener of the client's server.
+    Direct(Listener),
+    /// It is behind a leaf node whose user has the permissions.
+    Leaf,
+    /// The same, and the leaf node plays the hub although it dials.
+    LeafAsHub,
+    /// It is behind a hub that the client's server dials, with `deny_imports` and `deny_exports`.
+    Remote,
+    /// It is behind a route, and the cluster has the permissions.
+    Route,
+    /// It is a user in another cluster.
+    Gateway,
+    /// It is a user of another account, and both accounts import.
+    Import,
+    /// It is behind a leaf node whose user belongs to that other account.
+    ImportToLeaf,
+}
+
+impl Kind {
+    const fn is_leaf(self) -> bool {
+        matches!(
+            self,
+            Self::Leaf | Self::LeafAsHub | Self::Remote | Self::ImportToLeaf
+        )
+    }
+}
+
+/// Entries for both directions, without `up.` or `down.`. Those with a queue group apply to subscriptions only.
+#[derive(Debug, Clone, Copy, Default)]
+struct Rule {
+    allow: &'static [&'static str],
+    deny: &'static [&'static str],
+    /// Whether the party may answer requests.
+    responses: bool,
+    /// Whether the probes on `end.>` are denied.
+    is_closed: bool,
+}
+
+const fn rule(allow: &'static [&'static str], deny: &'static [&'static str]) -> Rule {
+    Rule {
+        allow,
+        deny,
+        responses: false,
+        is_closed: false,
+    }
+}
+
+const ALLOW: Rule = rule(&["a.*"], &[]);
+const DENY: Rule = rule(&[], &["a.y", "b.*"]);
+const BOTH: Rule = rule(&["a.*", "b.x"], &["a.y"]);
+const DENIED_QUEUE: Rule = rule(&[], &["a.x admins"]);
+const ALLOWED_QUEUE: Rule = rule(&["a.x workers", "b.*"], &[]);
+
+/// The subjects that `filter` matches.
+fn set(filter: &str) -> Vec<&'static str> {
+    let matches = |subject: &&str| {
+        let mut tokens = filter.split('.').zip(subject.split('.'));
+        tokens.all(|(wanted, token)| wanted == "*" || wanted == token)
+    };
+    SUBJECTS.into_iter().filter(matches).collect()
+}
+
+impl Rule {
+    /// The sets of the entries of `list` that apply to `queue`.
+    fn sets(list: &[&str], queue: Option<&str>) -> Vec<Vec<&'static str>> {
+        let applies = |entry: &&str| match entry.split_once(' ') {
+            Some((filter, group)) => (Some(group) == queue).then(|| set(filter)),
+            None => Some(set(entry)),
+        };
+        list.iter().filter_map(applies).collect()
+    }
+
+    /// The subjects that reach a subscription to `filter`. With `must_fit` it has to lie within one allow entry.
+    fn model(&self, filter: &str, queue: Option<&str>, must_fit: bool) -> Vec<&'static str> {
+        let (wanted, denied) = (set(filter), Self::sets(self.deny, queue).concat());
+        let allowed = Self::sets(
+            if self.allow.is_empty() {
+                &[WIDE]
+            } else {
+                self.allow
+            },
+            queue,
+        );
+        let fits = allowed
+            .iter()
+            .any(|entry| wanted.iter().all(|subject| entry.contains(subject)));
+        let allowed = allowed.concat();
+        let passes =
+            |subject: &&str| (fits || !must_fit) && allowed.contains(subject) && !denied.contains(subject);
+        wanted.into_iter().filter(passes).collect()
+    }
+
+    /// The entries of `list` as subjects of `direction`.
+    fn entries(list: &[&str], direction: &str) -> Vec<String> {
+        let applies = |entry: &&&str| direction == "down" || !entry.contains(' ');
+        list.iter()
+            .filter(applies)
+            .map(|entry| format!("{direction}.{entry}"))
+            .collect()
+    }
+
+    fn lists(&self, direction: &str) -> String {
+        let (mut allow, mut deny) = (
+            Self::entries(self.allow, direction),
+            Self::entries(self.deny, direction),
+        );
+        deny.extend(self.is_closed.then(|| "end.>".to_owned()));
+        if self.allow.is_empty() {
+            return format!("{{ deny: {:?} }}", [deny, vec!["none".into()]].concat());
+        }
+        allow.push("end.>".into());
+        allow.extend((direction == "down").then(|| "service".to_owned()));
+        format!("{{ allow: {allow:?}, deny: {deny:?} }}")
+    }
+
+    fn accounts(&self, kind: Kind) -> String {
+        let (up, down, responses) = (self.lists("up"), self.lists("down"), self.responses);
+        let party = format!(
+            "{{user: party, password: party, permissions: {{ publish: {up}, subscribe: {down}, allow_responses: {responses} }} }}"
+        );
+        let client = "{user: client, password: client}";
+        if !matches!(kind, Kind::Import | Kind::ImportToLeaf) {
+            return format!("accounts {{ A {{ jetstream: enabled, users: [ {client}, {party} ] }} }}\n");
+        }
+        let exports =
+            |direction: &str| format!("{{stream: \"{direction}.>\"}}, {{stream: \"end.{direction}.>\"}}");
+        let imports = |account: &str, direction: &str| {
+            let import = |subject| format!("{{stream: {{account: {account}, subject: \"{subject}.>\"}}}}");
+            format!(
+                "{}, {}",
+                import(direction.to_owned()),
+                import(format!("end.{direction}"))
+            )
+        };
+        format!(
+            "accounts {{\n\
+             A {{ users: [ {client} ], exports: [ {} ], imports: [ {}, {{service: {{account: B, subject: service}}}} ] }}\n\
+             B {{ users: [ {party} ], exports: [ {}, {{service: service}} ], imports: [ {} ] }} }}\n",
+            exports("down"),
+            imports("B", "up"),
+            exports("up"),
+            imports("A", "down"),
+        )
+    }
+
+    /// The configurations of the client's server, and of the party's if that is another one.
+    fn configs(&self, kind: Kind, ports: Ports) -> (String, Option<String>) {
+        let Ports {
+            leaf,
+            route,
+            gateway,
+            mqtt: spare,
+            ..
+        } = ports;
+        let (accounts, open) = (self.accounts(kind), Self::default().accounts(Kind::Leaf));
+        let listen = |port| format!("listen: \"127.0.0.1:{port}\"");
+        let hub = format!("leafnodes {{ {} }}\n", listen(leaf));
+        let remote = |user: &str, more: &str| {
+            let url = format!("nats://{user}:{user}@127.0.0.1:{leaf}");
+            format!("leafnodes {{ reconnect: 1, remotes: [ {{ url: \"{url}\", account: A\n{more} }} ] }}\n")
+        };
+        match kind {
+            Kind::Direct(_) => (accounts + &ports.for_users(|_| None), None),
+            Kind::Import => (accounts, None),
+            Kind::Leaf | Kind::ImportToLeaf => (accounts + &hub, Some(open + &remote("party", ""))),
+            Kind::LeafAsHub => (accounts + &hub, Some(open + &remote("party", "hub: true"))),
+            Kind::Remote => {
+                let (up, down) = (Self::entries(self.deny, "up"), Self::entries(self.deny, "down"));
+                let lists = format!("deny_imports: {up:?}, deny_exports: {down:?}");
+                (open.clone() + &remote("client", &lists), Some(open + &hub))
+            }
+            Kind::Route => {
+                let lists = format!(
+                    "permissions {{ import: {}, export: {} }}",
+                    self.lists("up"),
+                    self.lists("down")
+                );
+                let routes = format!("routes: [\"nats://127.0.0.1:{route}\"]");
+                let cluster = |port, more| format!("{open}cluster {{ name: C, {}\n{more} }}", listen(port));
+                (cluster(route, lists), Some(cluster(spare, routes)))
+            }
+            Kind::Gateway => {
+                let other = format!("gateways: [ {{name: HERE, url: \"nats://127.0.0.1:{gateway}\"}} ]");
+                let here = format!("{open}gateway {{ name: HERE, {} }}", listen(gateway));
+                (
+                    here,
+                    Some(format!(
+                        "{accounts}gateway {{ name: THERE, {}, {other} }}",
+                        listen(spare)
+                    )),
+                )
+            }
+        }
+    }
+}
+
+/// The servers of one cell of the table.
+struct Cell {
+    kind: Kind,
+    rule: Rule,
+    /// The programs of the client's server and of the party's.
+    programs: (Program, Program),
+    ports: Ports,
+    inside: Server,
+    outside: Option<Server>,
+}
+
+impl Cell {
+    async fn start(kind: Kind, rule: Rule, programs: (Program, Program)) -> Outcome<Self> {
+        let ports = Ports::new()?;
+        let (inside, outside) = rule.configs(kind, ports);
+        let inside = start(&programs.0, &inside).await?;
+        let outside = match outside {
+            Some(config) => Some(start(&programs.1, &config).await?),
+            None => None,
+        };
+        Ok(Self {
+            kind,
+            rule,
+            programs,
+            ports,
+            inside,
+            outside,
+        })
+    }
+
+    async fn log_in(&self, server: &Server, listener: Listener, user: &str) -> Outcome<Wire> {
+        let stream = self.ports.dial(server, listener).await?;
+        let wire = Wire::log_in(stream, listener, None, &Credentials::user(user)).await?;
+        Ok(wire.ok_or("refused")?)
+    }
+
+    async fn client(&self) -> Outcome<Wire> {
+        self.log_in(&self.inside, Listener::Client, "client").await
+    }
+
+    async fn party(&self) -> Outcome<Wire> {
+        let listener = match self.kind {
+            Kind::Direct(listener) => listener,
+            _ => Listener::Client,
+        };
+        self.log_in(self.outside.as_ref().unwrap_or(&self.inside), listener, "party")
+            .await
+    }
+
+    /// The sender and the receiver of `direction`.
+    async fn ends(&self, direction: &str) -> Outcome<(Wire, Wire)> {
+        let (client, party) = (self.client().await?, self.party().await?);
+        Ok(if direction == "up" {
+            (party, client)
+        } else {
+            (client, party)
+        })
+    }
+
+    /// Compares one set of subscriptions with the model.
+    async fn check(&self, direction: &str, filters: &[&str], queue: Option<&str>) -> Outcome {
+        let (mut sender, mut receiver) = self.ends(direction).await?;
+        for filter in filters {
+            receiver.subscribe(&format!("{direction}.{filter}"), queue).await;
+        }
+        self.compare(direction, (&mut sender, &mut receiver), filters, queue)
+            .await
+    }
+
+    async fn compare(
+        &self,
+        direction: &str,
+        ends: (&mut Wire, &mut Wire),
+        filters: &[&str],
+        queue: Option<&str>,
+    ) -> Outcome {
+        let subjects = SUBJECTS.map(|subject| format!("{direction}.{subject}"));
+        let came = exchange(direction, ends.0, ends.1, &subjects).await?;
+        let must_fit = self.kind == Kind::Route || (direction == "down" && !self.kind.is_leaf());
+        let model = filters
+            .iter()
+            .flat_map(|filter| self.rule.model(filter, queue, must_fit));
+        let model: Vec<_> = model.map(|subject| format!("{direction}.{subject}")).collect();
+        assert_eq!(came, model, "{filters:?} {queue:?} {}", self.name());
+        Ok(())
+    }
+
+    fn name(&self) -> String {
+        format!("{:?} {:?} {:?}", self.kind, self.rule, self.programs)
+    }
+
+    async fn check_lists(&self) -> Outcome {
+        self.check("up", &SUBJECTS, None).await?;
+        // nats-server does not apply `import` to the messages of a wildcard.
+        if self.kind != Kind::Route || self.programs.0.is_none() {
+            self.check("up", &[WIDE], None).await?;
+        }
+        let has_queues = self
+            .rule
+            .allow
+            .iter()
+            .chain(self.rule.deny)
+            .any(|entry| entry.contains(' '));
+        let queues = [None, Some("admins"), Some("workers")];
+        for queue in &queues[..if has_queues && self.kind != Kind::Direct(Listener::Mqtt) {
+            3
+        } else {
+            1
+        }] {
+            self.check("down", &SUBJECTS, *queue).await?;
+            self.check("down", &[WIDE], *queue).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_internal_subjects(&self) -> Outcome {
+        for direction in ["up", "down"] {
+            let (mut sender, mut receiver) = self.ends(direction).await?;
+            for subject in INTERNAL
+                .into_iter()
+                .chain(["up.b.y", "_GR_.*.*.*.*.*", "_R_.*.*"])
+            {
+                receiver.subscribe(subject, None).await;
+            }
+            let came = exchange(
+                direction,
+                &mut sender,
+                &mut receiver,
+                &INTERNAL.map(str::to_owned),
+            )
+            .await?;
+            assert_eq!(came, [""; 0], "{direction} {}", self.name());
+        }
+        Ok(())
+    }
+
+    /// The party answers a request twice, and writes to a reply subject that it was not given.
+    async fn check_responses(&self) -> Outcome {
+        let (mut client, mut party) = (self.client().await?, self.party().await?);
+        client.subscribe("_INBOX.*", None).await;
+        party.subscribe("service", None).await;
+        exchange("down", &mut client, &mut party, &[]).await?;
+        exchange("up", &mut party, &mut client, &[]).await?;
+        client.publish("service", Some("_INBOX.asked")).await;
+        let request = within("the request", LIMIT, party.next()).await?;
+        let reply = request.reply.ok_or("no reply subject")?;
+        let came = exchange(
+            "up",
+            &mut party,
+            &mut client,
+            &[reply.clone(), reply, "_INBOX.other".into()],
+        )
+        .await?;
+        assert_eq!(came, ["_INBOX.asked"], "{}", self.name());
+        Ok(())
+    }
+}
+
+/// Waits until the earlier subscriptions of `receiver` are known to the server of `sender`, and then publishes to
+/// `subjects`. Returns those that arrive.
+async fn exchange(
+    direction: &str,
+    sender: &mut Wire,
+    receiver: &mut Wire,
+    subjects: &[String],
+) -> Outcome<Vec<String>> {
+    let [last, probe] = [unique(), unique()].map(|number| format!("end.{direction}.{number}"));
+    receiver.subscribe(&last, None).await;
+    receiver.subscribe(&probe, None).await;
+    let probing = async {
+        loop {
+            sender.publish(&probe, None).await;
+            if let Ok(first) = timeout(PROBE, receiver.next()).await {
+                return first;
+            }
+        }
+    };
+    let mut came = vec![within(&probe, LIMIT, probing).await?.subject];
+    for subject in subjects.iter().chain([&last]) {
+        sender.publish(subject, None).await;
+    }
+    came.extend(receiver.until(&last).await?);
+    came.retain(|subject| *subject != probe);
+    Ok(came)
+}
+
+/// The server under test on both sides, and nats-server on both or either.
+fn pairs(kind: Kind) -> Vec<(Program, Program)> {
+    let all = programs();
+    let pairs = all
+        .iter()
+        .flat_map(|inside| all.iter().map(move |outside| (inside.clone(), outside.clone())));
+    let has_two = !matches!(kind, Kind::Direct(_) | Kind::Import);
+    pairs
+        .filter(|(inside, outside)| has_two || inside == outside)
+        .collect()
+}
+
+/// One row of the table.
+async fn check(kind: Kind) -> Outcome {
+    let rules: &[Rule] = match kind {
+        Kind::Remote => &[DENY],
+        Kind::Route => &[ALLOW, DENY, BOTH],
+        _ => &[ALLOW, DENY, BOTH, DENIED_QUEUE],
+    };
+    let has_user = !matches!(kind, Kind::Remote | Kind::Route);
+    for programs in pairs(kind) {
+        for rule in rules {
+            let cell = Cell::start(kind, *rule, programs.clone()).await?;
+            cell.check_lists().await?;
+            if !rule.allow.is_empty() {
+                cell.check_internal_subjects().await?;
+            }
+        }
+        // On a leaf connection nats-server applies neither an allow entry for a queue group nor `allow_responses`.
+        if has_user && (!kind.is_leaf() || programs == (None, None)) {
+            Cell::start(kind, ALLOWED_QUEUE, programs.clone())
+                .await?
+                .check_lists()
+                .await?;
+            if kind != Kind::Direct(Listener::Mqtt) {
+                let rule = Rule {
+                    responses: true,
+                    ..ALLOW
+                };
+                Cell::start(kind, rule, programs).await?.check_responses().await?;
+            }
+        }
+    }
+    // A reload of `deny_imports` and `deny_exports` is refused.
+    if kind != Kind::Remote {
+        check_reload(kind).await?;
+    }
+    Ok(())
+}
+
+/// Subscriptions that were made before a reload obey the new rule. Probes pass only once that is in force.
+async fn check_reload(kind: Kind) -> Outcome {
+    let before = Rule {
+        is_closed: true,
+        ..Rule::default()
+    };
+    let mut cell = Cell::start(kind, before, (None, None)).await?;
+    let (mut client, mut party) = (cell.client().await?, cell.party().await?);
+    client.subscribe("up.*.*", None).await;
+    party.subscribe("down.*.*", None).await;
+    assert!(client.answers().await && party.answers().await);
+    cell.rule = DENY;
+    match (cell.rule.configs(kind, cell.ports), &mut cell.outside) {
+        ((_, Some(config)), Some(outside)) if kind == Kind::Gateway => outside.reload(&config).await?,
+        ((config, _), _) => cell.inside.reload(&config).await?,
+    }
+    cell.compare("up", (&mut party, &mut client), &[WIDE], None)
+        .await?;
+    cell.compare("down", (&mut client, &mut party), &[WIDE], None)
+        .await
+}
+
+macro_rules! rows {
+    ($($name:ident: $kind:expr,)*) => {$(
+        #[test]
+        fn $name() -> Outcome {
+            run_within(TEST_LIMIT, check($kind))
+        }
+    )*};
+}
+
+rows! {
+    client: Kind::Direct(Listener::Client),
+    websocket: Kind::Direct(Listener::WebSocket),
+    mqtt: Kind::Direct(Listener::Mqtt),
+    leaf_node: Kind::Leaf,
+    leaf_node_as_hub: Kind::LeafAsHub,
+    remote: Kind::Remote,
+    route: Kind::Route,
+    gateway: Kind::Gateway,
+    import: Kind::Import,
+    import_to_leaf_node: Kind::ImportToLeaf,
+}
+
+/// A push consumer's messages show their stored subject, but travel on the deliver subject, and its permissions count.
+#[test]
+fn push_deliveries_obey_the_permissions_of_the_deliver_subject() -> Outcome {
+    let kinds = [
+        Kind::Direct(Listener::Client),
+        Kind::Leaf,
+        Kind::Import,
+        Kind::ImportToLeaf,
+    ];
+    run_within(TEST_LIMIT, async {
+        for kind in kinds {
+            let mut cell = Cell::start(kind, DENY, (None, None)).await?;
+            let config = cell
+                .rule
+                .configs(kind, cell.ports)
+                .0
+                .replace("A { users", "A { jetstream: enabled, users");
+            cell.inside.reconfigure(&format!(
+                "{config}\njetstream {{ store_dir: \"{}\" }}",
+                cell.inside.dir().join("own").display()
+            ));
+            cell.inside.restart().await?;
+            let (mut client, mut party) = cell.ends("down").await?;
+            for subject in ["down.*.*", "stored.*"] {
+                party.subscribe(subject, None).await;
+            }
+            let admin = async_nats::ConnectOptions::with_user_and_password("client".into(), "client".into());
+            let admin = admin.connect(cell.inside.url()).await?;
+            let stream = json!({"name": "S", "subjects": ["stored.*"]});
+            admin
+                .request("$JS.API.STREAM.CREATE.S", stream.to_string().into())
+                .await?;
+            exchange("down", &mut client, &mut party, &[]).await?;
+            for name in ["y", "x"] {
+                admin.request(format!("stored.{name}"), "".into()).await?;
+            }
+            // Where the party shares the account, it has just got the originals.
+            exchange("down", &mut client, &mut party, &[]).await?;
+            // A consumer waits for a subscription to its very subject.
+            for name in ["y", "x"] {
+                client.subscribe(&format!("down.a.{name}"), None).await;
+                let config = json!({"deliver_subject": format!("down.a.{name}"), "filter_subject": format!("stored.{name}")});
+                let request = json!({"stream_name": "S", "config": config});
+                admin
+                    .request("$JS.API.CONSUMER.CREATE.S", request.to_string().into())
+                    .await?;
+                client.until(&format!("stored.{name}")).await?;
+            }
+            let mut came = party.until("stored.x").await?;
+            came.extend(exchange("down", &mut client, &mut party, &[]).await?);
+            assert_eq!(came, [""; 0], "{}", cell.name());
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,106 @@
+//! A hub enforces the permissions of a leaf node that ignores them. nats-server lets several of these through.
+
+use async_nats::ConnectOptions;
+use natterjack_tests::{Outcome, Server, run_within};
+use serde_json::{Value, json};
+
+use super::setup::{Ports, TEST_LIMIT, start};
+use super::wire::{Credentials, Listener, Wire};
+
+const ACCOUNTS: &str = r#"accounts { A { jetstream: enabled, users: [
+    {user: client, password: client}
+    {user: site, password: site, permissions: { publish: ["tele.>", "$JS.hub.API.INFO"], subscribe: "cmd.>" }}
+] } }
+jetstream { domain: hub }
+"#;
+const FORBIDDEN: [&str; 8] = [
+    "$JS.ACK.S.c.1.1.1.1.0",
+    "_R_.abc.def",
+    "_GR_.aaaaaa.bbbbbb.secret",
+    "_GR_.aaaaaa.bbbbbb._GR_.aaaaaa.bbbbbb.secret",
+    "$MQTT.msgs.secret",
+    "$MQTT.rmsgs.secret",
+    "$MQTT.sess.hash",
+    "$MQTT.sub.name",
+];
+
+/// A hub, an unrestricted client, and the leaf node.
+async fn linked() -> Outcome<(Server, Wire, Wire)> {
+    let ports = Ports::new()?;
+    let hub = start(&None, &(ports.for_users(|_| None) + ACCOUNTS)).await?;
+    let log_in = async |listener, user| {
+        let stream = ports.dial(&hub, listener).await?;
+        Outcome::Ok(
+            Wire::log_in(stream, listener, None, &Credentials::user(user))
+                .await?
+                .ok_or("refused")?,
+        )
+    };
+    let (client, leaf) = (
+        log_in(Listener::Client, "client").await?,
+        log_in(Listener::Leaf, "site").await?,
+    );
+    Ok((hub, client, leaf))
+}
+
+#[test]
+fn it_publishes_only_where_it_may() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let (_hub, mut client, mut leaf) = linked().await?;
+        client.subscribe(">", None).await;
+        assert!(client.answers().await);
+        for subject in FORBIDDEN.into_iter().chain(["$MQTT.msgs.tele.heat", "tele.end"]) {
+            leaf.publish(subject, None).await;
+        }
+        assert_eq!(client.until("tele.end").await?, ["$MQTT.msgs.tele.heat"]);
+        leaf.publish("secret", None).await;
+        let error = leaf.closed().await?;
+        assert_eq!(
+            error.as_deref(),
+            Some("'Permissions Violation for Publish to \"secret\"'")
+        );
+        client.publish("end", None).await;
+        assert_eq!(client.until("end").await?, [""; 0]);
+        Ok(())
+    })
+}
+
+#[test]
+fn it_receives_only_what_it_may() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let (_hub, mut client, mut leaf) = linked().await?;
+        for filter in FORBIDDEN.into_iter().chain([">", "_R_.>", "_GR_.>", "$MQTT.>"]) {
+            leaf.send(format!("LS+ {filter}\r\n").as_bytes()).await;
+        }
+        assert!(leaf.answers().await);
+        for subject in FORBIDDEN
+            .into_iter()
+            .chain(["secret", "$MQTT.msgs.cmd.open", "cmd.end"])
+        {
+            client.publish(subject, None).await;
+        }
+        assert_eq!(leaf.until("cmd.end").await?, ["$MQTT.msgs.cmd.open"]);
+        Ok(())
+    })
+}
+
+/// The reply of a consumer's delivery carries the stored subject behind an `@`.
+#[test]
+fn it_cannot_pass_off_one_api_request_as_another() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let (hub, mut client, mut leaf) = linked().await?;
+        let admin = ConnectOptions::with_user_and_password("client".into(), "client".into());
+        let admin = admin.connect(hub.url()).await?;
+        let config = json!({"name": "S", "subjects": ["s"]}).to_string();
+        admin.request("$JS.API.STREAM.CREATE.S", config.into()).await?;
+        client.subscribe("$JS.ACK.x", None).await;
+        assert!(client.answers().await);
+        leaf.publish("$JS.hub.API.INFO", Some("$JS.ACK.x@$JS.API.STREAM.DELETE.S"))
+            .await;
+        client.until("$JS.ACK.x").await?;
+        let info = admin.request("$JS.API.STREAM.INFO.S", "".into()).await?;
+        let info: Value = serde_json::from_slice(&info.payload)?;
+        assert_eq!(info["config"]["name"], "S", "{info}");
+        Ok(())
+    })
+}

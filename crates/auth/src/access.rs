@@ -28,6 +28,18 @@ pub enum Party {
     Route,
 }
 
+impl Party {
+    /// A client, in the system account or in another one.
+    #[must_use]
+    pub const fn client(is_system: bool) -> Self {
+        if is_system {
+            Self::SystemClient
+        } else {
+            Self::Client
+        }
+    }
+}
+
 /// The thing to authorize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {

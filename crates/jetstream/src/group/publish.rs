@@ -63,6 +63,26 @@ impl StreamGroup {
         Some(verdict)
     }
 
+    /// Checks a trace-only message without storing it. If [`Self::publish`] would refuse it or find a duplicate, answers
+    /// the publisher in the same way and returns that verdict.
+    pub fn dry_run(&mut self, now: Now, message: &Incoming<'_>, fx: &mut dyn Effects) -> Option<Verdict> {
+        let (subject, has_interest) = self.destination(now, message.subject);
+        let transformed = Incoming {
+            subject: &subject,
+            ..*message
+        };
+        let verdict = self
+            .stream
+            .admit(now, &transformed, &mut |_| has_interest)
+            .err()?;
+        match (&verdict, message.reply.filter(|_| !self.stream.config.no_ack)) {
+            (Verdict::Duplicate(seq), Some(reply)) => self.ack_after_all(reply, *seq, Extra::Duplicate, fx),
+            (Verdict::Refused(error), Some(reply)) => self.refuse_publish(reply, error, fx),
+            _ => {}
+        }
+        Some(verdict)
+    }
+
     /// Decides on a single message or one of a fast batch.
     pub(super) fn decide(&mut self, now: Now, message: &Incoming<'_>) -> Verdict {
         let mut interest = interest_in(self.stream.config.retention, &mut self.consumers);

@@ -81,36 +81,46 @@ impl Stream {
             subject: transformed.as_deref().unwrap_or(message.subject),
             ..*message
         };
+        match self.admit(now, &message, interest) {
+            Ok((mut asked, is_wanted)) => {
+                self.raise_ttl(message.headers, &mut asked);
+                self.store(now, &message, &asked, batch, is_wanted)
+            }
+            Err(verdict) => verdict,
+        }
+    }
+
+    /// Runs all checks on `message`, whose subject is already transformed, and stores nothing. Returns its parsed headers
+    /// and whether it has interest.
+    #[inline]
+    pub(crate) fn admit<'a>(
+        &mut self,
+        now: Now,
+        message: &Incoming<'a>,
+        interest: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<(Asked<'a>, bool), Verdict> {
         if self.config.sealed {
-            return Verdict::Refused(errors::STREAM_SEALED);
+            return Err(Verdict::Refused(errors::STREAM_SEALED));
         }
-        if let Err(error) = self.check_size(&message) {
-            return Verdict::Refused(error);
-        }
-        let mut asked = if message.headers.is_empty() {
+        self.check_size(message).map_err(Verdict::Refused)?;
+        let asked = if message.headers.is_empty() {
             if self.config.allow_msg_counter {
-                return Verdict::Refused(errors::MESSAGE_INCR_MISSING);
+                return Err(Verdict::Refused(errors::MESSAGE_INCR_MISSING));
             }
             Asked::default()
         } else {
-            match self.check_headers(now, &message) {
-                Ok(asked) => asked,
-                Err(verdict) => return verdict,
-            }
+            self.check_headers(now, message)?
         };
-        let is_wanted = interest(message.subject) || Self::is_schedule(&message, &asked);
+        let is_wanted = interest(message.subject) || Self::is_schedule(message, &asked);
         // The TTL of an unwanted message does not matter.
         if asked.bad_ttl && is_wanted {
-            return Verdict::Refused(errors::MESSAGE_TTL_INVALID);
+            return Err(Verdict::Refused(errors::MESSAGE_TTL_INVALID));
         }
-        if is_wanted && let Err(error) = self.check_usage(&message) {
-            return Verdict::Refused(error);
+        if is_wanted {
+            self.check_usage(message).map_err(Verdict::Refused)?;
+            self.check_room(message, asked.flags).map_err(Verdict::Refused)?;
         }
-        if is_wanted && let Err(error) = self.check_room(&message, asked.flags) {
-            return Verdict::Refused(error);
-        }
-        self.raise_ttl(message.headers, &mut asked);
-        self.store(now, &message, &asked, batch, is_wanted)
+        Ok((asked, is_wanted))
     }
 
     /// Appends the record of a message that passed all checks.

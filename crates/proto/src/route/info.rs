@@ -210,6 +210,9 @@ pub struct RouteInfo {
     /// Accounts for which it wants a connection of their own. Only Natterjack sends it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nj_accounts: Vec<String>,
+    /// Whether it traces messages that come from other servers. Only Natterjack sends it; on nats-server, `proto` says so.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nj_trace: bool,
 }
 
 impl RouteInfo {

@@ -59,12 +59,7 @@ impl Session {
 
     /// Gives the connection the user and permissions of `identity`.
     pub(super) fn permit(&mut self, identity: Identity) {
-        let is_system = identity.account == self.server.system_account();
-        self.party = if is_system {
-            Party::SystemClient
-        } else {
-            Party::Client
-        };
+        self.party = Party::client(identity.account == self.server.system_account());
         self.permissions = identity.permissions;
         self.permitted.clear();
         self.conn.permit(identity.user, self.permissions.clone());

@@ -22,6 +22,7 @@ mod session;
 mod spare;
 mod subscribe;
 mod task;
+mod trace;
 pub(crate) mod write;
 
 use std::collections::HashMap;
@@ -162,6 +163,8 @@ pub(crate) struct Conn {
     pub(crate) joined: AtomicBool,
     /// Whether the client takes INFO at any time.
     pub(crate) informed: AtomicBool,
+    /// Whether the other server traces messages, and so does not deliver trace-only ones.
+    pub(crate) supports_tracing: AtomicBool,
     /// Messages received.
     pub(crate) received_messages: AtomicU64,
     /// Bytes received.
@@ -214,6 +217,7 @@ impl Conn {
             closed: AtomicBool::new(false),
             joined: AtomicBool::new(false),
             informed: AtomicBool::new(false),
+            supports_tracing: AtomicBool::new(false),
             received_messages: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             last_activity_ns: AtomicI64::new(started.0),
@@ -233,6 +237,11 @@ impl Conn {
     pub(crate) const fn of_console(mut self) -> Self {
         self.is_console = true;
         self
+    }
+
+    /// Records the result of the handshake with another server.
+    pub(crate) fn set_supports_tracing(&self, supports: bool) {
+        self.supports_tracing.store(supports, Ordering::Relaxed);
     }
 
     /// Its kind.

@@ -1,5 +1,6 @@
 //! Publishing: checks a message and hands it to the router.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,7 +12,6 @@ use natterjack_subject::is_valid_publish;
 use super::session::Session;
 use crate::router::message::{Routed, no_responders};
 use crate::router::sub::Target;
-use crate::router::trace::{self, Asked};
 
 impl Session {
     pub(super) fn on_publish(&mut self, publish: &Publish<'_>, shared: Option<&Bytes>) {
@@ -31,25 +31,20 @@ impl Session {
         };
         let mapped = self.lane.mapped(publish.subject);
         let mut changed = None;
-        if message.headers_len > 0 {
-            let account = self.lane.account.trace.load().is_some();
-            match trace::asked(message.headers(), account) {
-                Asked::Nothing => {}
-                asked => match self.trace(&message, mapped.as_deref(), asked) {
-                    Ok(body) => changed = body,
-                    Err(error) => return self.refuse(&error),
-                },
+        if message.headers_len > 0 && self.lane.may_be_traced(message.headers()) {
+            match self.trace_publish(&message, mapped.as_deref()) {
+                ControlFlow::Continue(rewritten) => changed = rewritten,
+                ControlFlow::Break(()) => return,
             }
         }
         message.subject = mapped.as_deref().unwrap_or(publish.subject);
-        if let Some(body) = &changed {
-            message.headers_len += body.len() - message.body.len();
-            (message.body, message.shared) = (body, None);
+        if let Some(changed) = &changed {
+            message = changed.apply(&message);
         }
         if let Err(error) = self.check_publish(message.subject, message.reply) {
             self.refuse(&error);
-            if let Some(mut trace) = self.lane.trace.take() {
-                trace.refused(error.text());
+            if let Some(trace) = self.lane.trace.take() {
+                trace.report.ingress_error(&error.text());
                 trace.send(&mut self.lane);
             }
             return;
@@ -87,25 +82,6 @@ impl Session {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Begins the trace of `message`, whose publisher must be allowed to publish the trace too. Gives changed headers and
-    /// payload, if the trace changes them.
-    fn trace(
-        &mut self,
-        message: &Routed<'_>,
-        mapped: Option<&[u8]>,
-        asked: Asked,
-    ) -> Result<Option<Vec<u8>>, ServerError> {
-        if let Asked::Dest(dest) = &asked {
-            self.check_publish(dest, None)?;
-        }
-        let conn = Arc::clone(&self.conn);
-        let changed = self.lane.begin_trace(message, &conn, asked);
-        if let (Some(trace), Some(to)) = (&mut self.lane.trace, mapped) {
-            trace.mapped(to);
-        }
-        Ok(changed)
     }
 
     fn may_publish(&mut self, subject: &[u8]) -> bool {

@@ -164,6 +164,7 @@ impl Session {
         if self.must_log_in() && !matches!(bytes, [b'c' | b'C', ..]) {
             return self.lock_out();
         }
+        self.trace_oversized(error, bytes);
         let reason = match error.reply() {
             Some(ServerError::MaximumPayload) => CloseReason::MaxPayloadExceeded,
             Some(ServerError::MaximumControlLine) => CloseReason::MaxControlLineExceeded,

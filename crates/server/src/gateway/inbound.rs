@@ -21,6 +21,7 @@ use crate::remote::{self, Lanes};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
 use crate::router::sub::{SubRef, Target};
+use crate::router::trace::Link;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, Speaker, converse, unquoted};
 use crate::spawn::contained;
@@ -260,7 +261,8 @@ impl Task {
         if let Some(interest) = lane.account.gateways.get() {
             interest.received.add_one(message.body.len());
         }
-        lane.take(message, shared, Via::Gateway);
+        let server_name = &self.remote_name;
+        lane.take(Link::Gateway { conn, server_name }, message, shared, Via::Gateway);
     }
 
     /// Unregisters the connection.

@@ -221,6 +221,7 @@ impl Gateways {
         info.gateway_urls.extend(self.known.lock().own().cloned());
         info.gateway_url = url;
         (info.gateway_nrp, info.gateway_iom) = (true, true);
+        info.nj_trace = true;
         if let Some(peers) = server.peers.get() {
             info.nj_raft = peers.advertised(&info.host, info.port);
             info.nj_peers = server

@@ -22,6 +22,7 @@ use crate::login::revalidate::Watch;
 use crate::remote::{self, RemoteSubs};
 use crate::router::lane::Lane;
 use crate::router::sub::{Sub, Target};
+use crate::router::trace::announces_tracing;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, Speaker, converse, line_of, unquoted};
 
@@ -69,6 +70,7 @@ pub(super) async fn serve(
         Some(all.tls.load().of_cluster(&name)?.options.pinned.clone())
     });
     link.conn.facts.lock().connect.name.clone_from(id);
+    link.conn.set_supports_tracing(announces_tracing(&info));
     let gateway = Arc::new(Gateway {
         conn: Arc::clone(&link.conn),
         cluster: cluster.to_owned(),

@@ -1,18 +1,21 @@
-//! Messages with a trace: the stream's task reports their fate. Slower than the normal path, and only for messages that ask for
-//! a trace.
+//! Traced messages in streams: the stream's task adds its decision to the trace. Never stores a trace-only message, nor
+//! an active trace destination.
 
 use std::sync::Arc;
 
 use natterjack_jetstream::{Incoming, Verdict};
+use natterjack_jsapi::{ApiError, errors, headers};
+use natterjack_proto::Headers;
+use natterjack_proto::quote::quote;
 
 use super::stream::Stream;
 use super::stream_task::StreamTask;
 use crate::clock;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
-use crate::router::trace::{self, Trace};
+use crate::router::trace::{StreamEntry, disabled_in_place};
 
-/// nats-server's text for a duplicate in traces.
+/// The error of a duplicate in traces.
 const DUPLICATE: &str = "msgid is duplicate";
 
 /// A copy of a traced message for the stream's task.
@@ -21,54 +24,100 @@ struct Copied {
     reply: Option<Vec<u8>>,
     headers: Vec<u8>,
     payload: Vec<u8>,
+    is_dry_run: bool,
 }
 
-/// Hands a traced message to `stream` once this task has finished its part of the trace.
+/// Hands a traced message to `stream`.
 pub(super) fn take(stream: &Arc<Stream>, message: &Routed<'_>, lane: &mut Lane) -> bool {
     stream.hold_publisher(lane);
     if stream.sheds_message(message) {
         return true;
     }
     let claim = stream.claim(message, lane);
-    let Some(trace) = lane.trace.as_mut() else {
+    let Some(trace) = &lane.trace else {
         return false;
     };
     let copied = Copied {
         subject: message.subject.to_vec(),
         reply: message.reply.map(<[u8]>::to_vec),
-        headers: trace::disabled(message.headers()),
+        headers: if trace.only {
+            message.headers().to_vec()
+        } else {
+            disabled_in_place(message.headers())
+        },
         payload: message.payload().to_vec(),
+        is_dry_run: trace.only,
     };
-    let stream = Arc::clone(stream);
-    trace.later = Some(Box::new(move |trace| {
-        stream.call(move |task| {
-            publish(task, &copied, trace);
-            drop(claim);
-        });
-    }));
+    let entry = trace.report.stream(&stream.name);
+    stream.call(move |task| {
+        publish(task, &copied, entry);
+        drop(claim);
+    });
     true
 }
 
-fn publish(task: &mut StreamTask, copied: &Copied, mut trace: Trace) {
+fn publish(task: &mut StreamTask, copied: &Copied, entry: StreamEntry) {
+    if task.follows {
+        // This server lost the leadership while the message was queued.
+        return entry.refused(&error_text(&errors::CLUSTER_NOT_LEADER, b""), &mut task.wire.lane);
+    }
     let now = clock::now();
-    let (subject, interest) = task.group.destination(now, &copied.subject);
-    let verdict = if trace.only {
-        None
+    let (subject, has_interest) = task.group.destination(now, &copied.subject);
+    let incoming = Incoming {
+        subject: &copied.subject,
+        reply: copied.reply.as_deref(),
+        headers: &copied.headers,
+        payload: &copied.payload,
+    };
+    let verdict = if copied.is_dry_run {
+        task.group.dry_run(now, &incoming, &mut task.wire)
     } else {
-        let incoming = Incoming {
-            subject: &copied.subject,
-            reply: copied.reply.as_deref(),
-            headers: &copied.headers,
-            payload: &copied.payload,
-        };
         task.group.publish(now, &incoming, &mut task.wire)
     };
-    let refused = match &verdict {
-        Some(Verdict::Refused(error)) => Some(error.description.to_string()),
-        Some(Verdict::Duplicate(_)) => Some(DUPLICATE.to_owned()),
-        _ => None,
-    };
-    let subject = String::from_utf8_lossy(&subject);
-    trace.stream(&task.stream.name, &subject, interest, refused.as_deref());
-    trace.send(&mut task.wire.lane);
+    let lane = &mut task.wire.lane;
+    match verdict {
+        Some(Verdict::Refused(error)) => entry.refused(&error_text(&error, &copied.headers), lane),
+        Some(Verdict::Duplicate(_)) => entry.refused(DUPLICATE, lane),
+        _ => entry.accepted(&subject, has_interest, lane),
+    }
+}
+
+/// The text of `error` in the trace of a message with the headers `block`. For some errors nats-server has another one
+/// than in the publish acknowledgement.
+fn error_text(error: &ApiError, block: &[u8]) -> String {
+    let header = |name| Headers::new(block).get(name);
+    let actual = error
+        .description
+        .split_once(": ")
+        .map_or("", |(_, actual)| actual);
+    match error.err_code {
+        // The message or its headers are too large.
+        10054 | 10097 => "maximum payload exceeded".into(),
+        // Wrong stream, failed store, failed rollup.
+        10060 | 10077 | 10111 => error.description.to_string(),
+        10070 => {
+            let expected = header(headers::EXPECTED_LAST_MSG_ID).unwrap_or_default();
+            format!(
+                "last msgid mismatch: {} vs {}",
+                quote(expected),
+                quote(actual.as_bytes())
+            )
+        }
+        10071 => {
+            let of_stream = header(headers::EXPECTED_LAST_SEQ).filter(|seq| *seq != actual.as_bytes());
+            let (scope, expected) = match of_stream {
+                Some(expected) => ("", expected),
+                None => (
+                    " by subject",
+                    header(headers::EXPECTED_LAST_SUBJECT_SEQ).unwrap_or_default(),
+                ),
+            };
+            format!(
+                "last sequence{scope} mismatch: {} vs {actual}",
+                String::from_utf8_lossy(expected)
+            )
+        }
+        10166 => "message TTL disabled".into(),
+        code => format!("{} ({code})", error.description),
+    }
 }

@@ -23,6 +23,7 @@ use crate::conn::io::Io;
 use crate::listen::{Incoming, Listener};
 use crate::login::revalidate::Watch;
 use crate::login::{Admitted, Denied, Login};
+use crate::router::trace::supports_tracing;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink};
 use crate::spawn::contained;
@@ -258,6 +259,7 @@ async fn enter(
     connect: &LeafConnect,
     mut info: LeafInfo,
 ) -> Result<Terms, Refused> {
+    link.conn.set_supports_tracing(supports_tracing(connect.protocol));
     let mut login = Login::new(server, &link.conn, credentials(connect), &info.nonce);
     let Admitted { grant, account } = match login.run(None).await {
         Ok(admitted) => admitted,

@@ -22,6 +22,7 @@ use crate::clock;
 use crate::conn::CloseReason;
 use crate::conn::io::s2::Level;
 use crate::ocsp;
+use crate::router::trace::supports_tracing;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, level};
 use crate::tls::Endpoint;
@@ -208,6 +209,7 @@ impl Solicited<'_> {
         } else {
             first
         };
+        self.link.conn.set_supports_tracing(supports_tracing(info.proto));
         Ok((self.terms(&info), info))
     }
 

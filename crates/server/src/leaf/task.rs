@@ -25,6 +25,7 @@ use crate::login::limits::{max_payload, max_subscriptions};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
 use crate::router::sub::Sub;
+use crate::router::trace::Link;
 use crate::server::Server;
 use crate::server_link::{Refused, ServerLink, Speaker, converse, line_of, routed, unquoted};
 use crate::{mqtt, remote, system};
@@ -325,7 +326,8 @@ impl Task {
         let mut routed = routed(message, shared, Via::Leaf(&self.leaf));
         self.lane.note_asker(&mut routed);
         let Some(to) = &mapped else {
-            self.lane.route_to(subject, None, &routed);
+            self.lane
+                .route_inbound(Link::Leaf(&self.leaf), subject, subject, &routed);
             return Ok(());
         };
         if *routed.subject == *subject {
@@ -333,7 +335,8 @@ impl Task {
         }
         // The other server knows of no queue group behind the subject that it sent to.
         routed.groups = routed.groups.filter(|groups| groups.iter().next().is_some());
-        self.lane.route_to(to, None, &routed);
+        self.lane
+            .route_inbound(Link::Leaf(&self.leaf), subject, to, &routed);
         Ok(())
     }
 

@@ -15,6 +15,7 @@ use super::task::{Origin, Reached, Task};
 use crate::conn::CloseReason;
 use crate::gateway::replies;
 use crate::login::revalidate::admit_server;
+use crate::router::trace::announces_tracing;
 use crate::server_link::{Heard, Refused, level};
 
 /// Reads a CONNECT, and refuses clients and gateways.
@@ -189,6 +190,7 @@ impl Task {
             own.encode(&mut line);
             self.link.say(&line);
         }
+        self.link.conn.set_supports_tracing(announces_tracing(info));
         let route = Arc::new(Route {
             conn: Arc::clone(&self.link.conn),
             remote_id: info.server_id.clone(),

@@ -391,6 +391,7 @@ impl Cluster {
             (info.host, info.port) = (advertised.host, advertised.port);
         }
         info.nj_first = true;
+        info.nj_trace = true;
         if let Some(peers) = server.peers.get() {
             info.nj_raft = peers.advertised(&info.host, info.port);
         }

@@ -20,6 +20,7 @@ use crate::remote::{self, Lanes, RemoteSubs, opened};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
 use crate::router::sub::Sub;
+use crate::router::trace::Link;
 use crate::server::Server;
 use crate::server_link::{Refused, ServerLink, Speaker, converse, line_of, unquoted};
 use crate::{clock, unauthenticated};
@@ -235,7 +236,7 @@ impl Task {
         let via = Via::Route {
             origin: message.origin,
         };
-        lane.take(message, shared, via);
+        lane.take(Link::Route(route), message, shared, via);
         Ok(())
     }
 

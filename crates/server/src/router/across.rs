@@ -15,7 +15,7 @@ use super::lane::Lane;
 use super::latency::{self, Timed};
 use super::message::Routed;
 use super::sub::{Sub, SubRef, Target};
-use super::trace::{self, Trace};
+use super::trace::{self, Crossing};
 use super::{Encoded, Peer};
 use crate::account::Account;
 use crate::account::answers::Expected;
@@ -115,17 +115,6 @@ fn with_asker(message: &Routed<'_>, asker: &ClientInfo, traces: Option<&[u8]>) -
     (headers_len, body)
 }
 
-/// The trace of a request on its way into another account.
-#[derive(Debug, Default)]
-struct Traced {
-    /// Destination for events of further servers.
-    dest: Option<Vec<u8>>,
-    /// Whether only a trace was requested, and it ends here.
-    is_over: bool,
-    /// The trace, if the other account may not add to it.
-    held: Option<Box<Trace>>,
-}
-
 /// Describes the requester: the account, and the client if the import shares it.
 fn asker(server: &Server, account: &Account, message: &Routed<'_>, service: &Service) -> ClientInfo {
     let is_system = *service.exporter.name == *server.system_account();
@@ -148,7 +137,7 @@ fn asker(server: &Server, account: &Account, message: &Routed<'_>, service: &Ser
 
 impl Lane {
     /// Runs `route` in `account`. If that must wait for a slow receiver, this lane does.
-    fn in_account<T>(&mut self, account: &Arc<Account>, route: impl FnOnce(&mut Self) -> T) -> T {
+    pub(super) fn in_account<T>(&mut self, account: &Arc<Account>, route: impl FnOnce(&mut Self) -> T) -> T {
         let known = self
             .others
             .iter()
@@ -181,6 +170,10 @@ impl Lane {
     ) -> bool {
         match across {
             Across::Request(service) => self.ask(service, message, to),
+            Across::Answer if self.trace.is_some() => self.answer_traced(message, to),
+            Across::Stream(imported) if self.trace.is_some() => {
+                self.hear_traced(imported, sub, message, to, encoded)
+            }
             Across::Answer => self.answer(message, to),
             Across::Stream(imported) => self.hear(imported, sub, message, to, encoded),
         }
@@ -216,13 +209,13 @@ impl Lane {
                 ..first.clone()
             },
         };
-        let traced = self.trace_request(service, message, to, &there);
-        if traced.is_over {
-            return true;
+        let crossing = self.enter_service(service, message, to, &there);
+        if matches!(crossing, Crossing::Stopped) {
+            return false;
         }
-        let (headers_len, body) = with_asker(message, &asker, traced.dest.as_deref());
+        let (headers_len, body) = with_asker(message, &asker, crossing.dest());
         let reply = self.expect(service, message, &asker);
-        let crossed = ImportPath {
+        let mut crossed = ImportPath {
             service: Some(service),
             asker: Some(&asker),
             before,
@@ -230,6 +223,10 @@ impl Lane {
             body: before.map_or(message.body, |crossed| crossed.body),
             shared: before.map_or(message.shared, |crossed| crossed.shared),
         };
+        let stored = crossing.stored(crossed.headers_len, crossed.body);
+        if let Some(stored) = &stored {
+            (crossed.headers_len, crossed.body, crossed.shared) = (stored.headers_len, &stored.body, None);
+        }
         let request = Routed {
             subject: if *message.subject == *to {
                 &there
@@ -253,35 +250,8 @@ impl Lane {
         {
             self.in_account(&service.exporter, |lane| timed.tell(lane, latency::UNAVAILABLE));
         }
-        if traced.held.is_some() {
-            self.trace = traced.held;
-        }
+        self.leave_account(crossing, &service.exporter, reply.as_deref());
         taken
-    }
-
-    /// Adds to the trace of `message` that `service` gets it on the subject `there`.
-    fn trace_request(&mut self, service: &Service, message: &Routed<'_>, to: &[u8], there: &[u8]) -> Traced {
-        let mut traced = Traced::default();
-        let Some(trace) = &mut self.trace else {
-            return traced;
-        };
-        trace.service(
-            &service.exporter.name,
-            to,
-            String::from_utf8_lossy(there).into_owned(),
-        );
-        if !service.import.allow_trace {
-            traced.is_over = trace.only;
-            if !traced.is_over {
-                traced.dest = Some(trace::DISABLED.to_vec());
-                traced.held = self.trace.take();
-            }
-        } else if Headers::new(message.headers()).get(trace::DEST).is_some() {
-            // The destination is in the requester's account.
-            let back = Expected::new(&self.account, trace.dest(), Responses::Stream, 0);
-            traced.dest = Some(service.exporter.expect(back));
-        }
-        traced
     }
 
     /// Creates the reply subject for the service.
@@ -314,7 +284,7 @@ impl Lane {
     }
 
     /// Delivers an answer to its requester.
-    fn answer(&mut self, message: &Routed<'_>, to: &[u8]) -> bool {
+    pub(super) fn answer(&mut self, message: &Routed<'_>, to: &[u8]) -> bool {
         if message.from.is_none() && self.take_responder(message, to) {
             return true;
         }
@@ -369,7 +339,7 @@ impl Lane {
     }
 
     /// Delivers a message to a subscription of another account.
-    fn hear(
+    pub(super) fn hear(
         &mut self,
         imported: &ImportedSub,
         shadow: &Sub,
@@ -379,8 +349,8 @@ impl Lane {
     ) -> bool {
         let ImportedSub {
             import: stream,
-            importer,
             sub: of,
+            ..
         } = imported;
         // Requests from other accounts only reach services.
         if message.crossed.is_some() {
@@ -403,24 +373,15 @@ impl Lane {
         } = &mut *renamed;
         let subject: &[u8] = subject;
         let heard = message.renamed(to, subject);
-        let mut held = None;
-        if let Some(trace) = &mut self.trace {
-            trace.stream_import(importer, subject);
-            if !stream.import.allow_trace {
-                if trace.only {
-                    return true;
-                }
-                held = self.trace.take();
-            }
-        }
         let taken = match &of.target {
             Target::Client(conn) => {
                 let outcome = self.hand_to_client(of, conn, &heard, subject, inner);
-                if let Some(trace) = &mut self.trace {
+                if let Some(trace) = &self.trace {
                     trace.delivered(conn, shadow, outcome);
                 }
                 outcome.is_ok()
             }
+            Target::Service(service) if self.trace.is_some() => self.hand_traced(service, &heard),
             Target::Service(service) => service.on_message(&heard, self),
             Target::Mqtt(client) => self.hand_to_mqtt(of, client, &heard, subject),
             Target::Leaf(remote) => {
@@ -435,9 +396,6 @@ impl Lane {
             }
             Target::Route(_) | Target::Gateway(_) | Target::Across(_) => false,
         };
-        if held.is_some() {
-            self.trace = held;
-        }
         encoded.renamed = Some(renamed);
         taken
     }

@@ -7,6 +7,7 @@ use natterjack_proto::route::Forwarded;
 use super::Peer;
 use super::lane::Lane;
 use super::message::{Routed, Via};
+use super::trace::Link;
 use crate::clock;
 use crate::gateway::interest::asks_cluster;
 use crate::gateway::link::Gateway;
@@ -18,10 +19,16 @@ const ACK: &[u8] = b"$JS.ACK.";
 
 impl Lane {
     /// Routes a message from another server.
-    pub(crate) fn take(&mut self, message: &Forwarded<'_>, shared: Option<&Bytes>, via: Via<'_>) {
+    pub(crate) fn take(
+        &mut self,
+        link: Link<'_>,
+        message: &Forwarded<'_>,
+        shared: Option<&Bytes>,
+        via: Via<'_>,
+    ) {
         let mut routed = routed(message, shared, via);
         self.note_asker(&mut routed);
-        self.route_to(message.subject, None, &routed);
+        self.route_inbound(link, message.subject, message.subject, &routed);
     }
 
     /// Gives `message` its original reply subject, and records the way back to another cluster.

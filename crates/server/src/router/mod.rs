@@ -177,6 +177,12 @@ impl Lane {
             }
         }
         if !encoded.onward.is_empty() {
+            if self.trace.is_some() {
+                // nats-server numbers the hops to gateways last.
+                encoded
+                    .onward
+                    .sort_by_key(|onward| matches!(onward.peer, Peer::Gateway(_)));
+            }
             for onward in encoded.onward.drain(..) {
                 self.pass_on(to, &onward.peer, &onward.queues, message);
             }
@@ -189,6 +195,9 @@ impl Lane {
 
     /// Sends `message` to another server, for subscribers of `to` and one member of each of `queues`.
     fn pass_on(&mut self, to: &[u8], peer: &Peer, queues: &[u8], message: &Routed<'_>) {
+        if self.trace.is_some() {
+            return self.pass_on_traced(to, peer, queues, message);
+        }
         let conn = peer.conn();
         let (queued, stall) = match peer {
             Peer::Route(route) => route.pass_on(&self.account.name, to, queues, message),
@@ -273,7 +282,7 @@ impl Lane {
         match &sub.target {
             Target::Client(conn) => {
                 let outcome = self.hand_to_client(sub, conn, message, to, encoded);
-                if let Some(trace) = &mut self.trace {
+                if let Some(trace) = &self.trace {
                     trace.delivered(conn, sub, outcome);
                 }
                 outcome.is_ok()
@@ -319,7 +328,12 @@ impl Lane {
                 encoded.pass_on(&remote.gateway.conn, peer, sub.queue.as_deref());
                 !self.is_ignored_by_api(sub, to)
             }
-            Target::Route(_) | Target::Leaf(_) | Target::Gateway(_) => false,
+            Target::Route(_) | Target::Leaf(_) | Target::Gateway(_) => {
+                if self.trace.is_some() {
+                    self.trace_denied(sub, to, message);
+                }
+                false
+            }
             Target::Across(across) => self.hand_across(sub, across, message, to, encoded),
             Target::Mqtt(client) => self.hand_to_mqtt(sub, client, message, to),
         }
@@ -344,7 +358,7 @@ impl Lane {
         to: &[u8],
     ) -> bool {
         let outcome = client.hand(sub, message, to, self);
-        if let Some(trace) = &mut self.trace {
+        if let Some(trace) = &self.trace {
             trace.delivered(&client.conn, sub, outcome);
         }
         outcome.is_ok()

@@ -12,6 +12,7 @@ mod leafnodes_logins;
 mod limits;
 mod logins;
 mod malformed;
+mod message_tracing;
 mod mqtt;
 mod mqtt_cluster;
 mod noise;

@@ -144,6 +144,23 @@ fn a_client_needs_permission_for_the_destination() -> Outcome {
 }
 
 #[test]
+fn a_value_with_white_space_is_no_destination() -> Outcome {
+    run(async {
+        let server = start(None, "s", "").await?;
+        let mut everything = subscribe(&client(&server, "a").await?, ">").await?;
+        // The message by which the subscription was settled.
+        next(&mut everything).await?;
+        let limited = client(&server, "limited").await?;
+        for dest in ["ok.x secret", "ok.x\tsecret", DISABLED] {
+            publish(&limited, "work", &[(DEST, dest)], "").await?;
+            let message = next(&mut everything).await?;
+            assert_eq!((message.subject.as_str(), header(&message, DEST)), ("work", dest));
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn an_origin_account_disables_tracing() -> Outcome {
     run(async {
         let server = start(None, "s", "").await?;

@@ -12,7 +12,7 @@ use super::wire::{Credentials, Listener, Wire, unique};
 
 const SUBJECTS: [&str; 4] = ["a.x", "a.y", "b.x", "b.y"];
 /// The filter that matches all of [`SUBJECTS`].
-const WIDE: &str = "*.*";
+const WIDE: &str = ">";
 /// Subjects of servers among themselves, for which no allow list here has an entry.
 const INTERNAL: [&str; 6] = [
     "$JS.ACK.S.c.1.1.1.1.0",
@@ -85,7 +85,7 @@ const ALLOWED_QUEUE: Rule = rule(&["a.x workers", "b.*"], &[]);
 fn set(filter: &str) -> Vec<&'static str> {
     let matches = |subject: &&str| {
         let mut tokens = filter.split('.').zip(subject.split('.'));
-        tokens.all(|(wanted, token)| wanted == "*" || wanted == token)
+        tokens.all(|(wanted, token)| ["*", WIDE, token].contains(&wanted))
     };
     SUBJECTS.into_iter().filter(matches).collect()
 }
@@ -290,7 +290,9 @@ impl Cell {
             receiver.subscribe(&format!("{direction}.{filter}"), queue).await;
         }
         self.compare(direction, (&mut sender, &mut receiver), filters, queue)
-            .await
+            .await?;
+        receiver.leave().await;
+        Ok(())
     }
 
     async fn compare(
@@ -393,15 +395,17 @@ async fn exchange(
     let [last, probe] = [unique(), unique()].map(|number| format!("end.{direction}.{number}"));
     receiver.subscribe(&last, None).await;
     receiver.subscribe(&probe, None).await;
+    let mut came = Vec::new();
     let probing = async {
-        loop {
+        while !came.contains(&probe) {
             sender.publish(&probe, None).await;
-            if let Ok(first) = timeout(PROBE, receiver.next()).await {
-                return first;
+            if let Ok(message) = timeout(PROBE, receiver.next()).await {
+                came.push(message?.subject);
             }
         }
+        Ok(())
     };
-    let mut came = vec![within(&probe, LIMIT, probing).await?.subject];
+    within(&probe, LIMIT, probing).await?;
     for subject in subjects.iter().chain([&last]) {
         sender.publish(subject, None).await;
     }
@@ -419,6 +423,8 @@ fn pairs(kind: Kind) -> Vec<(Program, Program)> {
     let has_two = !matches!(kind, Kind::Direct(_) | Kind::Import);
     pairs
         .filter(|(inside, outside)| has_two || inside == outside)
+// As a hub that dials, nats-server applies the publish permissions to both directions.
+.filter(|(_, outside)| kind != Kind::LeafAsHub || outside.is_none())
         .collect()
 }
 
@@ -468,8 +474,8 @@ async fn check_reload(kind: Kind) -> Outcome {
     };
     let mut cell = Cell::start(kind, before, (None, None)).await?;
     let (mut client, mut party) = (cell.client().await?, cell.party().await?);
-    client.subscribe("up.*.*", None).await;
-    party.subscribe("down.*.*", None).await;
+    client.subscribe("up.>", None).await;
+    party.subscribe("down.>", None).await;
     assert!(client.answers().await && party.answers().await);
     cell.rule = DENY;
     match (cell.rule.configs(kind, cell.ports), &mut cell.outside) {

@@ -115,6 +115,8 @@ pub(super) struct Wire {
     listener: Listener,
     transport: Transport,
     input: Vec<u8>,
+    /// Ids of its NATS subscriptions.
+    sids: Vec<u64>,
 }
 
 /// A number for a client id, server name or subscription.
@@ -192,6 +194,7 @@ impl Wire {
             listener,
             transport,
             input: Vec::new(),
+            sids: Vec::new(),
         }))
     }
 
@@ -325,13 +328,23 @@ impl Wire {
 
     pub(super) async fn subscribe(&mut self, subject: &str, queue: Option<&str>) {
         if self.listener.is_mqtt() {
-            let filter = subject.replace('.', "/").replace('*', "+");
+            let filter = subject.replace('.', "/").replace('*', "+").replace('>', "#");
             return self
                 .send_packet(0x82, &[&[0, 1], &text(&filter)[..], &[0]].concat())
                 .await;
         }
-        let line = format!("SUB {subject} {} {}\r\n", queue.unwrap_or_default(), unique());
+        let sid = unique();
+        self.sids.push(sid);
+        let line = format!("SUB {subject} {} {sid}\r\n", queue.unwrap_or_default());
         self.send(line.as_bytes()).await;
+    }
+
+    /// Ends its subscriptions before it goes, so that it is no member of a queue group afterwards.
+    pub(super) async fn leave(mut self) {
+        for sid in std::mem::take(&mut self.sids) {
+            self.send(format!("UNSUB {sid}\r\n").as_bytes()).await;
+        }
+        assert!(self.answers().await);
     }
 
     /// Publishes an empty message.

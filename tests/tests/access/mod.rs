@@ -2,6 +2,7 @@
 //! With `NATS_PEER` the same tables run against nats-server, except where a test says that it is wrong.
 
 mod callouts;
+mod imports;
 mod logins;
 mod mqtt_sessions;
 mod permissions;

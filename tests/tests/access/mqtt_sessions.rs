@@ -144,3 +144,32 @@ fn a_reload_removes_retained_messages_that_are_no_longer_allowed() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_will_cannot_write_to_the_records_of_sessions() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let ports = Ports::new()?;
+        let server = start(&None, &ports.for_users(|_| None)).await?;
+        let connect = async |listener, fields| {
+            let stream = ports.dial(&server, listener).await?;
+            Outcome::Ok(
+                Wire::log_in(stream, listener, None, &Credentials::of(fields))
+                    .await?
+                    .ok_or("refused")?,
+            )
+        };
+        let mut watcher = connect(Listener::Client, json!({})).await?;
+        for subject in ["$MQTT.sess.victim", "end"] {
+            watcher.subscribe(subject, None).await;
+        }
+        assert!(watcher.answers().await);
+        for topic in ["$MQTT/sess/victim", "end"] {
+            let mut device = connect(Listener::Mqtt, json!({"will": topic})).await?;
+            // No such packet exists, so the server publishes the will and closes.
+            device.send_packet(0xf0, b"").await;
+            device.closed().await?;
+        }
+        assert_eq!(watcher.until("end").await?, [""; 0]);
+        Ok(())
+    })
+}

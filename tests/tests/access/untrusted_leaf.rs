@@ -93,14 +93,29 @@ fn it_cannot_pass_off_one_api_request_as_another() -> Outcome {
         let admin = admin.connect(hub.url()).await?;
         let config = json!({"name": "S", "subjects": ["s"]}).to_string();
         admin.request("$JS.API.STREAM.CREATE.S", config.into()).await?;
-        client.subscribe("$JS.ACK.x", None).await;
+        client.subscribe("answer", None).await;
         assert!(client.answers().await);
         leaf.publish("$JS.hub.API.INFO", Some("$JS.ACK.x@$JS.API.STREAM.DELETE.S"))
             .await;
-        client.until("$JS.ACK.x").await?;
+        leaf.publish("$JS.hub.API.INFO", Some("answer")).await;
+        client.until("answer").await?;
         let info = admin.request("$JS.API.STREAM.INFO.S", "".into()).await?;
         let info: Value = serde_json::from_slice(&info.payload)?;
         assert_eq!(info["config"]["name"], "S", "{info}");
         Ok(())
+    })
+}
+
+/// A request's reply subject may name a cluster, to which the next messages on that subject then go.
+#[test]
+fn it_cannot_divert_messages_by_a_gateway_reply() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let (_hub, mut client, mut leaf) = linked().await?;
+        client.subscribe("secret", None).await;
+        leaf.send(b"LS+ _GR_.>\r\n").await;
+        leaf.publish("tele.heat", Some("_GR_.aaaaaa.bbbbbb.secret")).await;
+        assert!(leaf.answers().await);
+        client.publish("secret", None).await;
+        client.until("secret").await.map(drop)
     })
 }

@@ -63,7 +63,8 @@ impl Listener {
 /// The credentials of one attempt.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Credentials {
-    /// Fields of CONNECT. MQTT sends `user`, and `pass`, `auth_token` or `jwt` as the password.
+    /// Fields of CONNECT. MQTT sends `user`, and `pass`, `auth_token` or `jwt` as the password; it also reads `id`, `clean` and the
+    /// topic `will`.
     pub(super) fields: Value,
     /// Signs the nonce.
     pub(super) key: Option<KeyPair>,
@@ -233,7 +234,13 @@ impl Wire {
         let is_clean = credentials.fields["clean"] != false;
         let flags =
             u8::from(user.is_some()) << 7 | u8::from(password.is_some()) << 6 | u8::from(is_clean) << 1;
+        let flags = flags | u8::from(field("will").is_some()) << 2;
         let mut body = [text("MQTT"), vec![4, flags, 0, 0], text(&id)].concat();
+        body.extend(
+            field("will")
+                .into_iter()
+                .flat_map(|topic| [text(topic), text("")].concat()),
+        );
         body.extend(user.into_iter().chain(password).flat_map(text));
         self.send_packet(0x10, &body).await;
         matches!(self.packet().await, Some((0x20, answer)) if answer[1] == 0)

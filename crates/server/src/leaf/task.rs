@@ -20,7 +20,7 @@ use super::rules::{LOOP, Rules, Side, apart};
 use crate::account::Account;
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, Kind};
-use crate::gateway::replies::Origin;
+use crate::gateway::replies::{Origin, PREFIX};
 use crate::login::limits::{max_payload, max_subscriptions};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
@@ -324,7 +324,13 @@ impl Task {
         self.leaf.account.leafs.received.add_one(message.body.len());
         let mapped = self.lane.mapped(subject);
         let mut routed = routed(message, shared, Via::Leaf(&self.leaf));
-        self.lane.note_asker(&mut routed);
+        // Noting a reply subject diverts the next messages on it to this connection, which must be allowed to get them.
+        if routed
+            .reply
+            .is_some_and(|reply| reply.starts_with(PREFIX) && self.leaf.rules.sends(reply, None))
+        {
+            self.lane.note_asker(&mut routed);
+        }
         let Some(to) = &mapped else {
             self.lane
                 .route_inbound(Link::Leaf(&self.leaf), subject, subject, &routed);

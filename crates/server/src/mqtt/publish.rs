@@ -33,12 +33,6 @@ pub(super) struct Message<'a> {
 impl Client {
     pub(super) async fn on_publish(&mut self, publish: &Publish<'_>) {
         trace::publish(&self.conn, publish);
-        if publish.subject.starts_with(record::OWN_PREFIX) {
-            // Sessions and messages of others are there.
-            let subject = String::from_utf8_lossy(&publish.subject);
-            tracing::error!("{} - Publish Violation - Subject {subject:?}", self.conn.label());
-            return self.answer_publish(publish);
-        }
         if publish.qos == QoS::ExactlyOnce {
             return self.keep_publish(publish);
         }
@@ -56,14 +50,14 @@ impl Client {
         }
     }
 
-    /// Answers a message that goes nowhere: the protocol has no words for a refusal.
-    fn answer_publish(&mut self, publish: &Publish<'_>) {
-        let kind = match publish.qos {
-            QoS::AtMostOnce => return,
-            QoS::AtLeastOnce => encode::PUBACK,
-            QoS::ExactlyOnce => encode::PUBREC,
-        };
-        self.await_stored(Vec::new(), Then::Answer(kind, publish.id));
+    /// Whether `subject` is one of those that hold the sessions and messages of all clients; logs that.
+    fn is_reserved(&self, subject: &[u8]) -> bool {
+        let is_reserved = subject.starts_with(record::OWN_PREFIX);
+        if is_reserved {
+            let subject = String::from_utf8_lossy(subject);
+            tracing::error!("{} - Publish Violation - Subject {subject:?}", self.conn.label());
+        }
+        is_reserved
     }
 
     /// Answers a message, or acknowledges one, once all `requests` are answered and those before it are done.
@@ -120,6 +114,9 @@ impl Client {
     /// Passes a message on: to subscribers, to the stream of messages with QoS 1 and 2, and to that of retained ones. Gives the
     /// numbers of the requests to be answered. A message that the client may not publish is dropped.
     pub(super) async fn spread(&mut self, message: &Message<'_>) -> Vec<u64> {
+        if self.is_reserved(message.subject) {
+            return Vec::new();
+        }
         let digit = [b'0' + message.qos.number()];
         let headers = record::headers(&[(record::PUBLISHED, &digit)]);
         let max = self.guest.max_payload();
@@ -184,8 +181,9 @@ impl Client {
             return self.conn.close(CloseReason::ProtocolViolation);
         }
         // Checked now as well as at its release, which may come from another user with the same client id.
-        if !self.guest.check_publish(&publish.subject) {
-            return self.answer_publish(publish);
+        if self.is_reserved(&publish.subject) || !self.guest.check_publish(&publish.subject) {
+            // The protocol has no words for a refusal.
+            return self.await_stored(Vec::new(), Then::Answer(encode::PUBREC, publish.id));
         }
         let stamp = [b'2', record::flag_digit(publish.flags())];
         let headers = record::headers(&[(record::PUBLISHED, &stamp), (record::SUBJECT, &publish.subject)]);

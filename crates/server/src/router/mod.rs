@@ -31,12 +31,6 @@ use trace::Undelivered;
 /// Prefix of clients' inboxes.
 const INBOX: &[u8] = b"_INBOX.";
 
-/// Whether the server acts on messages to `subject` by what their subject says.
-fn is_request_to_server(subject: &[u8]) -> bool {
-    const PREFIXES: [&[u8]; 4] = [b"$JS.API.", b"$JS.ACK.", b"$JS.FC.", b"$SYS.REQ."];
-    subject.first() == Some(&b'$') && PREFIXES.iter().any(|prefix| subject.starts_with(prefix))
-}
-
 /// Encoded forms of a message, with and without headers, made on demand.
 #[derive(Debug, Default)]
 struct Encoded {
@@ -287,16 +281,6 @@ impl Lane {
                 }
                 outcome.is_ok()
             }
-            // A delivery shows the stored message's subject, for which nobody checked the sender's permissions.
-            Target::Service(_) if is_request_to_server(to) && *message.subject != *to => self.hand(
-                sub,
-                &Routed {
-                    subject: to,
-                    ..*message
-                },
-                to,
-                encoded,
-            ),
             Target::Service(service) if message.is_from_server() || message.crossed.is_some() => message
                 .without_asker(|message| {
                     if self.trace.is_some() {

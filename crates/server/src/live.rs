@@ -152,8 +152,11 @@ impl Live {
         self.trust.is_some() || !self.logins.proxies.trusted.is_empty() || self.users().requires_nonce()
     }
 
-    /// Logs what cannot work of the configured service that decides about logins, in nats-server's words.
-    pub(crate) fn check_callout(&self) {
+    /// Logs settings that keep clients out: the connection limit, and faults of the auth callout in nats-server's words.
+    pub(crate) fn check_logins(&self) {
+        if self.logins.refuses_clients {
+            tracing::warn!("No client can connect: max_connections is 0 or negative");
+        }
         let Some(callout) = &self.logins.callout else {
             return;
         };

@@ -86,7 +86,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
         .with_trust(trust)
         .with_mqtt(mqtt)
         .with_leafnodes(Arc::new(leafnodes.clone()));
-    live.check_callout();
+    live.check_logins();
     let switched = before.options.jetstream.enabled != live.options.jetstream.enabled;
     put_in_force(server, live, &links);
     if let Some((cluster, fresh)) = reloaded {

@@ -207,7 +207,7 @@ async fn serve(
         .with_trust(settings.trust)
         .with_mqtt(settings.mqtt)
         .with_leafnodes(Arc::new(leafnodes.clone()));
-    live.check_callout();
+    live.check_logins();
     live::limit_leaf_nodes(&server.accounts, &live);
     server.live.store(Arc::new(live));
     if let Some(cluster) = settings.cluster {

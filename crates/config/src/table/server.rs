@@ -157,11 +157,9 @@ const LIMITS: &[Key<Options>] = &[
         default: "65536",
         example: "100",
         reload: Reload::Told(|a, b| {
-            told(
-                "max_connections",
-                &a.limits.max_connections,
-                &b.limits.max_connections,
-            )
+            let most = |o: &Options| i128::from(o.limits.max_connections);
+            let shown = |o| if most(o) == 0 { -1 } else { most(o) };
+            told("max_connections", &shown(a), &shown(b))
         }),
         about: "Client connections at a time; 0 and -1 admit no client.",
         // `Logins::refuses_clients` tells a configured 0 from the 0 of options without a limit.

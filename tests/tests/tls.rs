@@ -3,6 +3,7 @@
 
 use async_nats::{Client, ConnectOptions};
 use natterjack_tests::{Authority, Outcome, RawConnection, Server, eventually, still_served};
+use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -122,6 +123,27 @@ async fn certificates_identify_clients() -> Outcome {
         "what is in a certificate is not logged"
     );
     Ok(())
+}
+
+#[tokio::test]
+async fn a_listed_client_is_no_authority() -> Outcome {
+    let folder = TempDir::new()?;
+    let file = |name: &str| folder.path().join(name);
+    Authority::new("ca")?.equip(folder.path())?;
+    let mut params = CertificateParams::new(["device".to_owned()])?;
+    params.distinguished_name.push(DnType::CommonName, "device");
+    let key = KeyPair::generate()?;
+    std::fs::write(file("device.pem"), params.self_signed(&key)?.pem())?;
+    std::fs::write(file("device.key"), key.serialize_pem())?;
+    let (device, key) = (Issuer::new(params, key), KeyPair::generate()?);
+    let admin = CertificateParams::new(["admin".to_owned()])?.signed_by(&key, &device)?;
+    std::fs::write(file("admin.pem"), admin.pem())?;
+    std::fs::write(file("admin.key"), key.serialize_pem())?;
+    let tls = config(folder.path(), "verify: true").replace("ca.pem", "device.pem");
+    let server = Server::with_config(&tls).await?;
+    connect(&server, folder.path(), Some("device")).await?;
+    assert!(connect(&server, folder.path(), Some("admin")).await.is_err());
+    logged(&server, "its issuer is not an authority").await
 }
 
 #[tokio::test]

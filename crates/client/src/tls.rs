@@ -4,10 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use natterjack_tls::Verifier;
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig};
 use tokio_rustls::TlsConnector;
 
 use crate::error::ConnectError;
@@ -45,25 +46,38 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ConnectErro
     Ok(all)
 }
 
+/// The text of a failed handshake. rustls prints the verifier's own reasons in debug form only.
+fn cause(error: &std::io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) => {
+            format!("invalid peer certificate: {other}")
+        }
+        _ => error.to_string(),
+    }
+}
+
 impl TlsOptions {
     fn config(&self) -> Result<Arc<ClientConfig>, ConnectError> {
         if let Some(config) = &self.config {
             return Ok(Arc::clone(config));
         }
-        let mut roots = RootCertStore::empty();
-        // A broken certificate of the system does not keep the others from being used.
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut verifier = Verifier::new(&provider);
+        for certificate in rustls_native_certs::load_native_certs().certs {
+            // A broken certificate of the system does not keep the others from being used.
+            drop(verifier.trust(certificate));
+        }
         for path in &self.roots {
             for certificate in certificates(path)? {
-                roots.add(certificate).map_err(|error| wrong(path, error))?;
+                verifier.trust(certificate).map_err(|error| wrong(path, error))?;
             }
         }
         let tls = |error: rustls::Error| ConnectError::Tls(error.to_string());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(tls)?
-            .with_root_certificates(roots);
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let config = match &self.certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -86,7 +100,7 @@ impl TlsOptions {
         let stream = TlsConnector::from(config)
             .connect(name, io)
             .await
-            .map_err(|error| ConnectError::Tls(error.to_string()))?;
+            .map_err(|error| ConnectError::Tls(cause(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
         *self.peer.lock() = certificates.iter().map(|one| one.clone().into_owned()).collect();
         Ok(Box::new(stream))

@@ -13,6 +13,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/proto", &[]),
     ("crates/subject", &[]),
     ("crates/conf", &[]),
+    ("crates/tls", &[]),
     ("crates/jsapi", &["subject"]),
     ("crates/auth", &["subject"]),
     ("crates/store", &["subject"]),
@@ -20,7 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/jetstream", &["jsapi", "store", "subject"]),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
-    ("crates/client", &["proto", "jsapi", "auth", "subject"]),
+    ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
     (
         "crates/server",
         &[
@@ -34,6 +35,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "jetstream",
             "config",
             "raft",
+            "tls",
         ],
     ),
     (

@@ -247,6 +247,7 @@ mod tests {
             status,
             since_s: 1_700_000_000,
             next_s: Some(1_700_086_400),
+            signer_expires_s: None,
         }
     }
 

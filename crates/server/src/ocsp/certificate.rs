@@ -5,8 +5,6 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Longest chain that is accepted.
-const CHAIN_MAX: usize = 10;
 /// Responders of one certificate that are asked at most.
 const RESPONDERS_MAX: usize = 4;
 /// Marks responders in a certificate.
@@ -71,24 +69,12 @@ pub(super) fn issuer<'a>(
     })
 }
 
-/// The certificates between the first of `shown` and one of `authorities`, each with its issuer. `None` if there is no way.
-pub(super) fn chain(
-    shown: &[CertificateDer<'static>],
-    authorities: &[CertificateDer<'static>],
-) -> Option<Vec<Link>> {
-    let (mut links, mut own) = (Vec::new(), shown.first()?);
-    while !authorities.contains(own) {
-        let certificate = read(own)?;
-        let authority = issuer(&certificate, authorities);
-        let issuer = authority.or_else(|| issuer(&certificate, shown.iter().skip(1)))?;
-        if links.len() == CHAIN_MAX {
-            return None;
-        }
-        links.push(Link {
-            own: own.clone(),
-            issuer: issuer.clone(),
-        });
-        own = issuer;
-    }
-    Some(links)
+/// Each certificate of a verified `chain` with its issuer.
+pub(super) fn links(chain: &[CertificateDer<'static>]) -> Vec<Link> {
+    let pairs = chain.iter().zip(chain.iter().skip(1));
+    let link = |(own, issuer): (&CertificateDer<'static>, &CertificateDer<'static>)| Link {
+        own: own.clone(),
+        issuer: issuer.clone(),
+    };
+    pairs.map(link).collect()
 }

@@ -14,6 +14,7 @@ const SEQUENCE: u32 = 16;
 const SHA1: &[u8] = &[0x30, 0x09, 0x06, 0x05, 0x2b, 0x0e, 0x03, 0x02, 0x1a, 0x05, 0x00];
 /// The one kind of answer that is defined.
 const BASIC: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x30, 0x01, 0x01];
+pub(super) const SIGNER_EXPIRED: &str = "ocsp: the responder's certificate has expired";
 const MALFORMED: &str = "ocsp: malformed response";
 
 /// The status of a certificate.
@@ -47,13 +48,22 @@ pub(crate) struct Answer {
     pub(crate) since_s: i64,
     /// Time of the next answer, if the responder names one.
     pub(crate) next_s: Option<i64>,
+    /// When the certificate of the delegate that signed it expires, if a delegate did.
+    pub(crate) signer_expires_s: Option<i64>,
 }
 
 impl Answer {
     /// Whether it counts at the second `now_s` with clocks that are up to `skew_s` apart; without an end of its own, for `ttl_s`.
     pub(crate) fn is_current(&self, now_s: i64, skew_s: i64, ttl_s: i64) -> bool {
         let end_s = self.next_s.unwrap_or_else(|| self.since_s.saturating_add(ttl_s));
-        self.since_s <= now_s.saturating_add(skew_s) && end_s >= now_s.saturating_sub(skew_s)
+        self.since_s <= now_s.saturating_add(skew_s)
+            && end_s >= now_s.saturating_sub(skew_s)
+            && !self.is_signer_expired(now_s)
+    }
+
+    /// Whether its signer's certificate has expired. The signer chooses the answer's own times, so they prove nothing.
+    pub(crate) fn is_signer_expired(&self, now_s: i64) -> bool {
+        self.signer_expires_s.is_some_and(|end_s| end_s < now_s)
     }
 }
 
@@ -166,6 +176,7 @@ fn single(mut entry: &[u8], identity: &[u8]) -> Option<Answer> {
         status,
         since_s,
         next_s,
+        signer_expires_s: None,
     })
 }
 
@@ -241,14 +252,17 @@ pub(crate) fn answer(
         let Some(answer) = single(entry, &wanted) else {
             continue;
         };
-        let is_valid = |delegate: &X509Certificate<'_>| {
-            let validity = delegate.validity();
-            (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&answer.since_s)
+        let Some(validity) = delegate.as_ref().map(|delegate| delegate.validity()) else {
+            return Ok(answer);
         };
-        return match delegate.is_none_or(|delegate| is_valid(&delegate)) {
-            true => Ok(answer),
-            false => Err("ocsp: the responder's certificate has expired"),
-        };
+        let end_s = validity.not_after.timestamp();
+        if !(validity.not_before.timestamp()..=end_s).contains(&answer.since_s) {
+            return Err(SIGNER_EXPIRED);
+        }
+        return Ok(Answer {
+            signer_expires_s: Some(end_s),
+            ..answer
+        });
     }
     Err("ocsp: no response matching the supplied certificate")
 }
@@ -287,6 +301,20 @@ mod tests {
         let status = |response, certificate| answer(response, certificate, &issuer).unwrap().status;
         assert_eq!(status(sample!("revoked"), &revoked), Status::Revoked);
         assert_eq!(status(sample!("unknown"), &unknown), Status::Unknown);
+    }
+
+    #[test]
+    fn an_answer_ends_with_the_certificate_of_its_delegate() {
+        let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
+        assert_eq!(answer(GOOD, &client, &issuer).unwrap().signer_expires_s, None);
+        // The delegate dates its answer within its own validity, and lets it last for ever.
+        let backdated = Answer {
+            next_s: Some(i64::MAX),
+            ..answer(sample!("delegated"), &client, &issuer).unwrap()
+        };
+        let end_s = backdated.signer_expires_s.unwrap();
+        assert!(backdated.is_current(end_s, 30, 0));
+        assert!(!backdated.is_current(end_s + 1, 30, 0));
     }
 
     #[test]
@@ -330,6 +358,7 @@ mod tests {
             status: Status::Good,
             since_s: 100,
             next_s,
+            signer_expires_s: None,
         };
         let counts = |next_s, now_s| answer(next_s).is_current(now_s, 5, 50);
         assert!(counts(Some(200), 95) && counts(Some(200), 205) && counts(None, 155));

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use self::certificate::Link;
 use self::message::Answer;
-use crate::http;
+use crate::{clock, http};
 
 const REQUEST: &str = "application/ocsp-request";
 /// A longer answer is refused, bytes.
@@ -58,6 +58,9 @@ async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>
             Ok(Ok(response)) if response.len() <= ANSWER_BYTES_MAX => {
                 let read = message::answer(&response, &own, &issuer);
                 let answer = read.map_err(|why| NoAnswer::Useless(why.to_owned()))?;
+                if answer.is_signer_expired(clock::unix_s()) {
+                    return Err(NoAnswer::Useless(message::SIGNER_EXPIRED.to_owned()));
+                }
                 return Ok((response, answer));
             }
             Ok(Ok(_)) => last = format!("exhausted ocsp servers: {shown}: answer too long"),

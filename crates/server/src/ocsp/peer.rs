@@ -180,23 +180,17 @@ fn shown(der: &CertificateDer<'_>) -> Value {
 }
 
 impl Guard {
-    /// Checks the other side's certificates, `shown`, which lead to one of `authorities`.
+    /// Checks the other side's verified `chain`, which ends with a trusted certificate. An empty one is refused.
     ///
     /// # Errors
     /// That the other side does not count any more.
-    pub(crate) fn check<'a>(
-        &'a self,
-        shown: &'a [CertificateDer<'static>],
-        authorities: &'a [CertificateDer<'static>],
-        is_server: bool,
-    ) -> Checked<'a> {
-        Box::pin(self.check_all(shown, authorities, is_server))
+    pub(crate) fn check<'a>(&'a self, chain: &'a [CertificateDer<'static>], is_server: bool) -> Checked<'a> {
+        Box::pin(self.check_all(chain, is_server))
     }
 
     async fn check_all(
         &self,
-        shown: &[CertificateDer<'static>],
-        authorities: &[CertificateDer<'static>],
+        chain: &[CertificateDer<'static>],
         is_server: bool,
     ) -> Result<(), &'static str> {
         let refused = if is_server {
@@ -207,16 +201,16 @@ impl Guard {
         let Some(server) = self.server.upgrade() else {
             return Err(refused);
         };
-        let (Some(peer), Some(links)) = (shown.first(), certificate::chain(shown, authorities)) else {
+        let Some(peer) = chain.first() else {
             tracing::error!("Peer certificate is nil, rejecting OCSP peer");
             return Err(refused);
         };
-        for link in &links {
+        for link in &certificate::links(chain) {
             let Err(why) = self.check_link(&server, link).await else {
                 continue;
             };
             tracing::debug!("{why}");
-            let (link, peer) = (self::shown(&link.own), self::shown(peer));
+            let (link, peer) = (shown(&link.own), shown(peer));
             system::on_revoked_link(&server, &link, &peer, &why);
             system::on_revoked_peer(&server, self.kind, &peer, refused);
             return Err(refused);

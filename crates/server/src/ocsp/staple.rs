@@ -100,6 +100,7 @@ impl Watch {
                 status: Status::Unknown,
                 since_s: 0,
                 next_s: None,
+                signer_expires_s: None,
             },
         };
         let file = &watch.file;

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
+use natterjack_tls::Refusal;
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 
 /// Why there is no encrypted connection.
@@ -128,6 +129,7 @@ fn certificate(error: &CertificateError) -> String {
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "certificate is not valid for the name it was reached by".into()
         }
+        CertificateError::Other(other) if other.0.is::<Refusal>() => other.to_string(),
         // rustls passes these on without a name of its own.
         CertificateError::Other(other) => match other.to_string().as_str() {
             "UnsupportedCertVersion" => {

@@ -16,8 +16,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use natterjack_config::operator::Resolver;
 use natterjack_config::{Encryption, Settings, Tls, WebSocket};
-use rustls::client::ResolvesClientCert;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
@@ -54,7 +54,7 @@ pub(crate) struct Endpoint {
     /// Faults that will trouble clients although the files can be used.
     doubts: Vec<String>,
     /// Authorities whose certificates are accepted, where any are asked for.
-    authorities: Option<Authorities>,
+    authorities: Option<Arc<Authorities>>,
     /// Certificates of this server.
     pub(crate) certificates: Arc<Certificates>,
     /// Checks that certificates of others are not revoked, where that is asked for.
@@ -306,11 +306,11 @@ impl Endpoint {
         let verifies = tls.verify || is_for_servers;
         // A file that is named must be right, whether it is needed or not.
         let authorities = if verifies || tls.ca_file.is_some() {
-            Some(Authorities::new(tls.ca_file.as_deref())?)
+            Some(Arc::new(Authorities::new(tls.ca_file.as_deref(), &provider)?))
         } else {
             None
         };
-        let own = authorities.as_ref().map_or(&[][..], Authorities::own);
+        let own = authorities.as_deref().map_or(&[][..], Authorities::own);
         let now = clock::wall().0 / 1_000_000_000;
         let pairs = tls.certificates.iter().zip(&keys);
         let doubts = pairs.flat_map(|(pair, key)| files::doubts(&pair.cert_file, &key.cert, own, now));
@@ -323,12 +323,12 @@ impl Endpoint {
         } else {
             &[&TLS13, &TLS12]
         };
-        let server = |authorities: Option<&Authorities>| {
+        let server = |authorities: Option<&Arc<Authorities>>| {
             let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_protocol_versions(versions)
                 .map_err(|e| e.to_string())?;
             let builder = match authorities {
-                Some(authorities) => builder.with_client_cert_verifier(authorities.of_clients(&provider)?),
+                Some(authorities) => builder.with_client_cert_verifier(Arc::clone(authorities) as _),
                 None => builder.with_no_client_auth(),
             };
             let mut config = builder.with_cert_resolver(Arc::clone(&certificates) as _);
@@ -340,15 +340,17 @@ impl Endpoint {
         };
         let client = || {
             let verifier: Arc<dyn ServerCertVerifier> = match &authorities {
-                Some(authorities) if !tls.insecure => authorities.of_servers(&provider)?,
+                Some(authorities) if !tls.insecure => Arc::clone(authorities) as _,
                 _ => Arc::new(AcceptAll(Arc::clone(&provider))),
             };
-            let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
                 .with_protocol_versions(versions)
                 .map_err(|e| e.to_string())?
                 .dangerous()
                 .with_custom_certificate_verifier(verifier)
                 .with_client_cert_resolver(Arc::clone(&certificates) as _);
+            // A resumed session skips verification, and would outlive the certificates.
+            config.resumption = Resumption::disabled();
             Ok::<_, String>(Arc::new(config))
         };
         Ok(Self {
@@ -386,7 +388,7 @@ impl Endpoint {
 
     /// Certificates of all authorities that are accepted.
     pub(crate) fn known(&self) -> &[CertificateDer<'static>] {
-        self.authorities.as_ref().map_or(&[][..], Authorities::known)
+        self.authorities.as_deref().map_or(&[][..], Authorities::known)
     }
 
     /// Checks that the certificates which the other side of `session` has shown are not revoked, if that is configured.
@@ -400,9 +402,10 @@ impl Endpoint {
     ) -> Result<(), &'static str> {
         match self.guard.get() {
             Some(guard) => {
-                guard
-                    .check(shown.unwrap_or_default(), self.known(), is_server)
-                    .await
+                // The verified chain counts: a peer may also show a copy of a revoked issuer that names no responder.
+                let known = self.authorities.as_ref().zip(shown);
+                let chain = known.and_then(|(authorities, shown)| authorities.chain(shown, is_server));
+                guard.check(&chain.unwrap_or_default(), is_server).await
             }
             None if self.options.ocsp_peer.verify => Err("unable to register OCSP verification"),
             None => Ok(()),
@@ -411,7 +414,7 @@ impl Endpoint {
 
     /// The shown certificates, with that of the authority behind them if `ca_file` has it.
     pub(crate) fn chain(&self, mut shown: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
-        let own = self.authorities.as_ref().map_or(&[][..], Authorities::own);
+        let own = self.authorities.as_deref().map_or(&[][..], Authorities::own);
         let issuer = shown.last().and_then(|last| peer::issuer(last, own));
         shown.extend(issuer.cloned());
         shown

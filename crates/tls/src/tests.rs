@@ -1,0 +1,316 @@
+//! Tests of the trust rules, each for clients and for servers, at a fixed time.
+
+use std::time::Duration;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose, GeneralSubtree,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType, date_time_ymd,
+};
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier as _;
+use rustls::{CertificateError, Error};
+
+use crate::{Purpose, Refusal, Verifier};
+
+/// A day in 2030.
+const NOW: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(1_900_000_000));
+const HOST: &str = "a.example";
+
+type Edit = fn(&mut CertificateParams);
+
+struct Certificate {
+    der: CertificateDer<'static>,
+    params: CertificateParams,
+    key: KeyPair,
+}
+
+impl Certificate {
+    /// Signed by `issuer`, or self-signed.
+    fn sign(params: CertificateParams, key: KeyPair, issuer: Option<&Self>) -> Self {
+        let signed = match issuer {
+            Some(issuer) => params.signed_by(&key, &Issuer::from_params(&issuer.params, &issuer.key)),
+            None => params.self_signed(&key),
+        };
+        let der = signed.unwrap().der().clone();
+        Self { der, params, key }
+    }
+
+    fn authority(name: &str, issuer: Option<&Self>, edit: Edit) -> Self {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        edit(&mut params);
+        Self::sign(params, KeyPair::generate().unwrap(), issuer)
+    }
+
+    fn peer(issuer: Option<&Self>, edit: Edit) -> Self {
+        let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
+        edit(&mut params);
+        Self::sign(params, KeyPair::generate().unwrap(), issuer)
+    }
+
+    /// Another certificate for the same name and key.
+    fn reissue(&self, issuer: Option<&Self>, edit: Edit) -> Self {
+        let mut params = self.params.clone();
+        edit(&mut params);
+        Self::sign(
+            params,
+            KeyPair::try_from(self.key.serialize_der()).unwrap(),
+            issuer,
+        )
+    }
+}
+
+fn plain(_: &mut CertificateParams) {}
+
+fn expired(params: &mut CertificateParams) {
+    params.not_after = date_time_ymd(2029, 1, 1);
+}
+
+fn for_mail(params: &mut CertificateParams) {
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::EmailProtection];
+}
+
+fn constrain(params: &mut CertificateParams, permitted: &[GeneralSubtree], excluded: &[GeneralSubtree]) {
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: permitted.to_vec(),
+        excluded_subtrees: excluded.to_vec(),
+    });
+}
+
+fn dns(name: &str) -> [GeneralSubtree; 1] {
+    [GeneralSubtree::DnsName(name.into())]
+}
+
+fn verifier(trusted: &[&Certificate]) -> Verifier {
+    let mut verifier = Verifier::new(&rustls::crypto::ring::default_provider());
+    for certificate in trusted {
+        verifier.trust(certificate.der.clone()).unwrap();
+    }
+    verifier
+}
+
+fn text(error: impl Into<CertificateError>) -> String {
+    Error::from(error.into()).to_string()
+}
+
+/// The verdict on `shown`, which must be the same for a client and a server.
+fn verdict(trusted: &[&Certificate], shown: &[&Certificate]) -> Result<(), String> {
+    let verifier = verifier(trusted);
+    let shown: Vec<_> = shown.iter().map(|one| one.der.clone()).collect();
+    let name = ServerName::try_from(HOST).unwrap();
+    let client = verifier.verify_client_cert(&shown[0], &shown[1..], NOW);
+    let server = verifier.verify_server_cert(&shown[0], &shown[1..], &name, &[], NOW);
+    let client = client.map(drop).map_err(|error| error.to_string());
+    assert_eq!(client, server.map(drop).map_err(|error| error.to_string()));
+    client
+}
+
+#[test]
+fn an_issuer_vouches_only_as_far_as_its_fields_allow() {
+    let cases: [(Edit, Option<Refusal>); 14] = [
+        (plain, None),
+        (|p| p.key_usages = vec![KeyUsagePurpose::KeyCertSign], None),
+        (
+            |p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::Any],
+            None,
+        ),
+        (|p| p.is_ca = IsCa::Ca(BasicConstraints::Constrained(0)), None),
+        (|p| constrain(p, &dns("example"), &[]), None),
+        (
+            |p| p.is_ca = IsCa::ExplicitNoCa,
+            Some(Refusal::IssuerNotAuthority),
+        ),
+        (|p| p.is_ca = IsCa::NoCa, Some(Refusal::IssuerNotAuthority)),
+        (
+            |p| p.key_usages = vec![KeyUsagePurpose::CrlSign],
+            Some(Refusal::IssuerMayNotSign),
+        ),
+        (
+            |p| constrain(p, &dns("other"), &[]),
+            Some(Refusal::NameNotPermitted),
+        ),
+        (
+            |p| constrain(p, &[], &dns("example")),
+            Some(Refusal::NameNotPermitted),
+        ),
+        (
+            |p| {
+                let mut extension = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+                extension.set_criticality(true);
+                p.custom_extensions.push(extension);
+            },
+            Some(Refusal::CriticalExtension),
+        ),
+        (expired, Some(Refusal::RootExpired)),
+        (
+            |p| p.not_before = date_time_ymd(2031, 1, 1),
+            Some(Refusal::RootExpired),
+        ),
+        (for_mail, Some(Refusal::RootPurpose)),
+    ];
+    let root = Certificate::authority("root", None, plain);
+    for (at, (edit, refusal)) in cases.into_iter().enumerate() {
+        let issuer = Certificate::authority("issuer", Some(&root), edit);
+        let peer = Certificate::peer(Some(&issuer), plain);
+        let expected = refusal.map_or(Ok(()), |refusal| Err(text(refusal)));
+        assert_eq!(verdict(&[&issuer], &[&peer]), expected, "{at}");
+        assert_eq!(
+            verdict(&[&issuer], &[&peer, &issuer]).is_ok(),
+            expected.is_ok(),
+            "{at}"
+        );
+        let as_intermediate = verdict(&[&root], &[&peer, &issuer]);
+        match refusal {
+            Some(Refusal::RootExpired | Refusal::RootPurpose) => assert!(as_intermediate.is_err(), "{at}"),
+            _ => assert_eq!(as_intermediate, expected, "{at}"),
+        }
+    }
+}
+
+#[test]
+fn a_root_may_constrain_mail_addresses_beside_hosts() {
+    let root = Certificate::authority("root", None, |p| {
+        let permitted = [
+            GeneralSubtree::Rfc822Name("example".into()),
+            GeneralSubtree::DnsName("example".into()),
+        ];
+        constrain(
+            p,
+            &permitted,
+            &[GeneralSubtree::Rfc822Name("admin@example".into())],
+        );
+    });
+    let with = |name: SanType| {
+        let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
+        params.subject_alt_names.push(name);
+        verdict(
+            &[&root],
+            &[&Certificate::sign(
+                params,
+                KeyPair::generate().unwrap(),
+                Some(&root),
+            )],
+        )
+    };
+    let email = |address: &str| SanType::Rfc822Name(address.try_into().unwrap());
+    assert_eq!(with(email("shop@example")), Ok(()));
+    for name in [
+        email("admin@example"),
+        email("shop@other"),
+        SanType::DnsName("other".try_into().unwrap()),
+    ] {
+        assert_eq!(with(name), Err(text(Refusal::NameNotPermitted)));
+    }
+}
+
+#[test]
+fn the_path_length_of_a_root_counts() {
+    let root = Certificate::authority("root", None, |p| {
+        p.is_ca = IsCa::Ca(BasicConstraints::Constrained(1))
+    });
+    let first = Certificate::authority("first", Some(&root), plain);
+    let second = Certificate::authority("second", Some(&first), plain);
+    let near = Certificate::peer(Some(&first), plain);
+    let far = Certificate::peer(Some(&second), plain);
+    assert_eq!(verdict(&[&root], &[&near, &first]), Ok(()));
+    assert_eq!(
+        verdict(&[&root], &[&far, &second, &first]),
+        Err(text(Refusal::PathTooLong))
+    );
+}
+
+#[test]
+fn a_listed_peer_is_accepted_while_it_is_valid() {
+    let unknown = Certificate::authority("unknown", None, plain);
+    for issuer in [None, Some(&unknown)] {
+        let alone = |edit| {
+            let peer = Certificate::peer(issuer, edit);
+            verdict(&[&peer], &[&peer])
+        };
+        assert_eq!(alone(plain), Ok(()));
+        assert_eq!(
+            alone(|p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+            Ok(())
+        );
+        assert_eq!(alone(expired), Err(text(CertificateError::Expired)));
+        assert_eq!(alone(for_mail), Err(text(CertificateError::InvalidPurpose)));
+    }
+}
+
+#[test]
+fn a_listed_peer_cannot_rename_itself() {
+    let listed = Certificate::peer(None, plain);
+    let renamed = listed.reissue(None, |p| {
+        p.subject_alt_names
+            .push(SanType::DnsName("admin".try_into().unwrap()));
+    });
+    assert_eq!(
+        verdict(&[&listed], &[&renamed]),
+        Err(text(Refusal::IssuerNotAuthority))
+    );
+    let other = ServerName::try_from("b.example").unwrap();
+    let verdict = verifier(&[&listed]).verify_server_cert(&listed.der, &[], &other, &[], NOW);
+    assert!(matches!(
+        verdict,
+        Err(Error::InvalidCertificate(
+            CertificateError::NotValidForNameContext { .. }
+        ))
+    ));
+}
+
+#[test]
+fn a_root_for_servers_admits_no_clients() {
+    let root = Certificate::authority("root", None, |p| {
+        p.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    });
+    let (peer, verifier) = (Certificate::peer(Some(&root), plain), verifier(&[&root]));
+    assert!(verifier.chain(&peer.der, &[], Purpose::Server, NOW).is_ok());
+    let refused = verifier.chain(&peer.der, &[], Purpose::Client, NOW).unwrap_err();
+    assert_eq!(refused.to_string(), text(Refusal::RootPurpose));
+}
+
+#[test]
+fn one_good_chain_is_enough() {
+    let renewed = Certificate::authority("root", None, plain);
+    let old = renewed.reissue(None, expired);
+    let peer = Certificate::peer(Some(&renewed), plain);
+    assert_eq!(verdict(&[&old, &renewed], &[&peer]), Ok(()));
+    assert_eq!(verdict(&[&renewed, &old], &[&peer]), Ok(()));
+
+    let other = Certificate::authority("other", None, plain);
+    let cross_signed = renewed.reissue(Some(&other), plain);
+    let useless = renewed.reissue(Some(&other), |p| p.key_usages = vec![KeyUsagePurpose::CrlSign]);
+    let shown = [useless.der, cross_signed.der.clone()];
+    let chain = verifier(&[&old, &other]).chain(&peer.der, &shown, Purpose::Client, NOW);
+    assert_eq!(chain.unwrap(), [peer.der, cross_signed.der, other.der]);
+}
+
+#[test]
+fn a_namesake_of_an_authority_is_unknown_and_hides_no_cause() {
+    let root = Certificate::authority("root", None, expired);
+    let namesake = Certificate::authority("root", None, plain);
+    let peer = Certificate::peer(Some(&root), plain);
+    assert_eq!(
+        verdict(&[&namesake], &[&peer]),
+        Err(text(CertificateError::UnknownIssuer))
+    );
+    assert_eq!(
+        verdict(&[&namesake, &root], &[&peer]),
+        Err(text(Refusal::RootExpired))
+    );
+}
+
+#[test]
+fn a_root_of_version_1_is_an_authority() {
+    // Made by OpenSSL: rcgen writes version 3 only.
+    let root = CertificateDer::from_slice(include_bytes!("samples/v1-root.der"));
+    let peer = CertificateDer::from_slice(include_bytes!("samples/v1-issued.der"));
+    let mut verifier = verifier(&[]);
+    verifier.trust(root.clone()).unwrap();
+    assert_eq!(
+        verifier.chain(&peer, &[], Purpose::Client, NOW).unwrap(),
+        [peer, root]
+    );
+}

@@ -1,10 +1,11 @@
 //! Checks the claims of an account's token. Texts are those of nats-server's tokens library.
 
 use natterjack_subject::transform::Mapping;
-use natterjack_subject::{is_literal, is_valid_publish, is_valid_subject};
+use natterjack_subject::{SubjectIndex, is_literal, is_valid_publish, is_valid_subject};
 
 use super::account::{AccountClaims, CalloutClaims, WeightedSubject};
 use super::rules::permissions;
+use crate::account::Kind;
 use crate::nkey;
 
 /// Everything that is wrong with `account`.
@@ -22,6 +23,8 @@ pub(super) fn issues(account: &AccountClaims) -> Vec<String> {
     if account.exports.iter().any(|export| export.kind.is_none()) {
         found.push("invalid export type: \"unknown\"".to_owned());
     }
+    found.extend(covered_export(account, Kind::Service, "service"));
+    found.extend(covered_export(account, Kind::Stream, "stream"));
     if account.imports.iter().any(|import| import.kind.is_none()) {
         found.push("invalid import type: \"unknown\"".to_owned());
     }
@@ -47,6 +50,29 @@ pub(super) fn issues(account: &AccountClaims) -> Vec<String> {
         }
     }
     found
+}
+
+/// Finds an export that another of the same `kind` contains. It would be unclear which one's restrictions apply.
+/// Exports that only share some subjects, such as `a.*` and `*.b`, are allowed.
+fn covered_export(account: &AccountClaims, kind: Kind, kind_name: &str) -> Option<String> {
+    let subjects: Vec<&str> = account
+        .exports
+        .iter()
+        .filter(|export| export.kind == Some(kind) && is_valid_subject(export.subject.as_bytes()))
+        .map(|export| export.subject.as_str())
+        .collect();
+    let index = SubjectIndex::of(subjects.iter().map(|subject| subject.as_bytes()));
+    (0..).zip(&subjects).find_map(|(key, subject)| {
+        // nats-io/jwt lets a `*` contain a final `>`.
+        let compared = match subject.strip_suffix('>') {
+            Some(start) if start.is_empty() || start.ends_with('.') => format!("{start}*"),
+            _ => (*subject).to_owned(),
+        };
+        let wider = subjects.get(index.covering(compared.as_bytes(), Some(key))? as usize)?;
+        Some(format!(
+            "{kind_name} export subject {wider:?} already exports {subject:?}"
+        ))
+    })
 }
 
 fn callout(callout: &CalloutClaims, found: &mut Vec<String>) {

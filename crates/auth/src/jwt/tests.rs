@@ -490,6 +490,35 @@ fn impossible_account_claims_are_refused() {
 }
 
 #[test]
+fn an_export_within_another_of_its_kind_is_refused() {
+    let issues = |exports: &[(&str, &str)]| {
+        let export = |(kind, subject): &(&str, &str)| json!({"subject": subject, "type": kind});
+        let nats = json!({"limits": limits(), "exports": exports.iter().map(export).collect::<Vec<_>>()});
+        let added = World::new(json!({})).add(&key(KeyPairType::Account, 2), nats);
+        added.err().unwrap_or_default()
+    };
+    for kind in ["stream", "service"] {
+        for (wide, narrow) in [
+            ("a", "a"),
+            ("a.*", "a.b"),
+            ("a.>", "a.b.c"),
+            (">", "a.>"),
+            ("*.*", "a.>"),
+        ] {
+            let refusal = [format!(
+                "{kind} export subject {wide:?} already exports {narrow:?}"
+            )];
+            assert_eq!(issues(&[(kind, wide), (kind, narrow)]), refusal);
+            assert_eq!(issues(&[(kind, narrow), (kind, wide)]), refusal);
+        }
+        for (one, other) in [("a.*", "*.b"), ("a", "a.>"), ("a.*", "a.b.c")] {
+            assert!(issues(&[(kind, one), (kind, other)]).is_empty(), "{one} {other}");
+        }
+    }
+    assert!(issues(&[("stream", "a.>"), ("service", "a.b")]).is_empty());
+}
+
+#[test]
 fn operators_name_the_oldest_server() {
     let claims = |version: &str| {
         let operator = key(KeyPairType::Operator, 1);

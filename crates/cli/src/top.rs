@@ -10,7 +10,7 @@ use crate::server::system::{nothing, one};
 use crate::session::{Session, pause};
 use crate::values::whole;
 use crate::view::output::{clear, screen};
-use crate::view::{Cell, Table, human, say};
+use crate::view::{Cell, Table, csv, human, say};
 
 /// Counters whose growth is shown.
 const COUNTERS: [&str; 4] = ["in_msgs", "out_msgs", "in_bytes", "out_bytes"];
@@ -53,7 +53,9 @@ pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
                 "\\t" => '\t',
                 text => text.parse().context("--delimiter is one character")?,
             };
-            return std::fs::write(file, format!("{text}\n{}", table.delimited(delimiter)))
+            // The summary has the server's name, so its lines are cells too.
+            let summary: String = text.lines().map(|line| csv::line([line], delimiter)).collect();
+            return std::fs::write(file, summary + &table.delimited(delimiter))
                 .with_context(|| file.to_owned());
         }
         clear(&session.out)?;

@@ -1,7 +1,7 @@
 //! Key-value buckets and object stores.
 
 use crate::support::Server;
-use crate::tool::{fails, json, ok};
+use crate::tool::{command, fails, json, ok, said};
 
 #[test]
 fn keys_have_values_and_a_past() {
@@ -66,4 +66,31 @@ fn files_are_restored_whole() {
     assert!(fails(&server, "obj get O big").contains("not found"));
     ok(&server, "obj seal O -f");
     assert!(fails(&server, &format!("obj put O {} --name x", old.display())).contains("sealed"));
+}
+
+#[test]
+fn values_from_standard_input_are_not_printed() {
+    let server = Server::start();
+    ok(&server, "kv add B");
+    let secret = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&secret, "s3cret").unwrap();
+    for line in [
+        "kv put B a",
+        "kv create B b",
+        "kv put B c --json",
+        "kv create B d --json",
+    ] {
+        let words: Vec<&str> = line.split(' ').collect();
+        let mut command = command(&server, &words);
+        command.stdin(secret.reopen().unwrap());
+        let said = said(command);
+        assert_eq!(said.code, 0, "{said:?}");
+        assert!(!said.out.contains("s3cret") && said.err.is_empty(), "{said:?}");
+        assert_eq!(
+            said.out.contains("revision"),
+            line.ends_with("--json"),
+            "{said:?}"
+        );
+        assert_eq!(ok(&server, &format!("kv get B {} --raw", words[3])), "s3cret");
+    }
 }

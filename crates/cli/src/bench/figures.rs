@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::ids;
 use crate::values::{ratio, whole};
-use crate::view::{human, plot};
+use crate::view::{csv, human, plot};
 
 /// Longest latency that is recorded: an hour.
 const LATENCY_MAX: u64 = 3_600_000_000_000;
@@ -195,25 +195,24 @@ fn histogram(latencies: &Histogram<u64>) -> String {
 /// A line for each client.
 pub(super) fn csv(all: &[Figures], size: u64) -> String {
     let run = ids::unique();
-    let mut text = "#RunID,ClientID,MsgCount,MsgBytes,MsgsPerSec,BytesPerSec,DurationSecs,MinLatencyMicroSecs,\
-                    AvgLatencyMicroSecs,MaxLatencyMicroSecs,P50LatencyMicroSecs,P90LatencyMicroSecs,P99LatencyMicroSecs,\
-                    P99.9LatencyMicroSecs,StdDevLatencyMicroSecs\n"
-        .to_owned();
+    let headers = "#RunID,ClientID,MsgCount,MsgBytes,MsgsPerSec,BytesPerSec,DurationSecs,MinLatencyMicroSecs,\
+                   AvgLatencyMicroSecs,MaxLatencyMicroSecs,P50LatencyMicroSecs,P90LatencyMicroSecs,P99LatencyMicroSecs,\
+                   P99.9LatencyMicroSecs,StdDevLatencyMicroSecs";
+    let mut text = csv::line(headers.split(','), ',');
     for (index, one) in all.iter().enumerate() {
         let (messages, rate) = (one.messages, one.rate());
-        let latencies: Vec<String> = quantiles(&one.latencies)
-            .iter()
-            .map(|(_, value)| format!("{:.6}", value / 1000.0))
-            .collect();
-        text += &format!(
-            "{run},P{index},{messages},{},{},{:.6},{:.6},{},{:.6}\n",
-            messages * size,
-            whole(rate),
-            rate * ratio(size),
-            one.seconds(),
-            latencies.join(","),
-            one.latencies.stdev() / 1000.0
-        );
+        let mut cells = vec![
+            run.clone(),
+            format!("P{index}"),
+            messages.to_string(),
+            (messages * size).to_string(),
+            whole(rate).to_string(),
+        ];
+        let mut fractions = vec![rate * ratio(size), one.seconds()];
+        fractions.extend(quantiles(&one.latencies).iter().map(|(_, value)| value / 1000.0));
+        fractions.push(one.latencies.stdev() / 1000.0);
+        cells.extend(fractions.iter().map(|value| format!("{value:.6}")));
+        text += &csv::line(cells, ',');
     }
     text
 }

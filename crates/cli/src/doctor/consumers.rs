@@ -3,6 +3,7 @@
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
 use natterjack_jsapi::{GoTime, Nanos};
 
+use super::command::suggest;
 use super::{Check, Facts, Finding, finding};
 use crate::view::human;
 
@@ -12,7 +13,7 @@ const MINUTE: i64 = 60_000_000_000;
 fn each(facts: &Facts, mend: &str, cause: impl Fn(&ConsumerInfo) -> Option<String>) -> Vec<Finding> {
     let found = |consumer: &ConsumerInfo| {
         let (stream, name) = (&consumer.stream_name, &consumer.name);
-        let mend = mend.replace("{}", &format!("{stream} {name}"));
+        let mend = suggest(mend, &[stream, name]);
         cause(consumer).map(|cause| finding(format!("consumer {stream} > {name}"), cause, mend))
     };
     facts.consumers.iter().filter_map(found).collect()

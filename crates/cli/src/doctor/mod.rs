@@ -1,5 +1,6 @@
 //! `doctor`: looks for present and coming trouble, and says why it is there and which command mends it. Changes nothing.
 
+mod command;
 mod consumers;
 mod server;
 mod streams;

@@ -3,6 +3,7 @@
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::{Discard, Retention, StreamInfo};
 
+use super::command::suggest;
 use super::{Check, Facts, Finding, finding};
 use crate::server::report::percent;
 use crate::view::human;
@@ -13,7 +14,7 @@ const DAY: i64 = 86_400_000_000_000;
 fn each(facts: &Facts, mend: &str, cause: impl Fn(&StreamInfo) -> Option<String>) -> Vec<Finding> {
     let found = |stream: &StreamInfo| {
         let name = &stream.config.name;
-        cause(stream).map(|cause| finding(format!("stream {name}"), cause, mend.replace("{}", name)))
+        cause(stream).map(|cause| finding(format!("stream {name}"), cause, suggest(mend, &[name])))
     };
     facts.streams.iter().filter_map(found).collect()
 }

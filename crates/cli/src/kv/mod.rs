@@ -118,11 +118,14 @@ impl Bucket<'_> {
         Ok(answer(reply.payload())?["seq"].as_u64().unwrap_or(0))
     }
 
+    fn reads_stdin(&self) -> bool {
+        !self.session.args.given("value") && !std::io::stdin().is_terminal()
+    }
+
     /// The value of the command line, or of standard input.
     fn value(&self) -> anyhow::Result<Vec<u8>> {
-        let args = &self.session.args;
-        if args.given("value") || std::io::stdin().is_terminal() {
-            return Ok(args.owned("value").into_bytes());
+        if !self.reads_stdin() {
+            return Ok(self.session.args.owned("value").into_bytes());
         }
         let mut value = Vec::new();
         std::io::stdin().read_to_end(&mut value)?;
@@ -165,11 +168,17 @@ impl Bucket<'_> {
         self.stored(&value).await
     }
 
-    /// Tells that a value was stored.
+    /// Reports a stored value. One from standard input is not printed: scripts pass secrets that way.
     async fn stored(&self, value: &[u8]) -> anyhow::Result<()> {
         if self.session.out.json {
-            let entry = self.current(self.key()?, None).await?;
-            return self.session.out.json(&self.describe(&entry));
+            let mut entry = self.describe(&self.current(self.key()?, None).await?);
+            if let Some(fields) = entry.as_object_mut().filter(|_| self.reads_stdin()) {
+                fields.shift_remove("value");
+            }
+            return self.session.out.json(&entry);
+        }
+        if self.reads_stdin() {
+            return Ok(());
         }
         Ok(say!(self.session, "{}", String::from_utf8_lossy(value))?)
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cell;
 pub(crate) mod compact;
+pub(crate) mod csv;
 pub(crate) mod human;
 pub(crate) mod output;
 pub(crate) mod plot;

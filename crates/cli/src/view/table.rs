@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr;
 
 use super::cell::Cell;
-use super::key;
+use super::{csv, key};
 
 /// A table.
 #[derive(Debug, Default)]
@@ -81,17 +81,14 @@ impl Table {
         match style {
             Style::Boxes => self.boxes(),
             Style::Csv => self.delimited(','),
-            Style::Tsv => self.separated('\t', |text| text.replace(['\t', '\n'], " ")),
+            Style::Tsv => self.lines().map(csv::tab_line).collect(),
             Style::Markdown => self.markdown(),
         }
     }
 
     /// Values separated by `delimiter`, quoted where they hold one.
     pub(crate) fn delimited(&self, delimiter: char) -> String {
-        self.separated(delimiter, |text| match text.contains([delimiter, '"', '\n']) {
-            true => format!("\"{}\"", text.replace('"', "\"\"")),
-            false => text.to_owned(),
-        })
+        self.lines().map(|cells| csv::line(cells, delimiter)).collect()
     }
 
     fn lines(&self) -> impl Iterator<Item = Vec<&str>> {
@@ -101,16 +98,6 @@ impl Table {
         let headers = self.headers.iter().map(String::as_str).collect();
         let footer = (!self.footer.is_empty()).then_some(&self.footer);
         std::iter::once(headers).chain(self.rows.iter().chain(footer).map(|row| cells(row)))
-    }
-
-    fn separated(&self, separator: char, quote: impl Fn(&str) -> String) -> String {
-        let mut text = String::new();
-        for line in self.lines() {
-            let cells: Vec<String> = line.into_iter().map(&quote).collect();
-            text += &cells.join(&separator.to_string());
-            text.push('\n');
-        }
-        text
     }
 
     fn markdown(&self) -> String {
@@ -239,6 +226,10 @@ mod tests {
             serde_json::json!([{"name": "A", "last_message": 2048}])
         );
         assert_eq!(table().render(Style::Csv), "Name,Last Message\nA,2.0 KiB\n,1\n");
+        let mut formulas = Table::new("", &["A", "B"]);
+        formulas.row(["=1".into(), (-1_i64).into()]);
+        assert_eq!(formulas.render(Style::Csv), "A,B\n'=1,-1\n");
+        assert_eq!(formulas.render(Style::Tsv), "A\tB\n'=1\t-1\n");
         assert!(table().render(Style::Markdown).contains("| A | 2.0 KiB |"));
     }
 }

@@ -12,7 +12,7 @@ use super::{Ack, Extra, StreamGroup, Waits};
 use crate::clock::Now;
 use crate::consumer::Consumers;
 use crate::effect::{Effects, Stored};
-use crate::stream::{Abandoned, Gathered, Held, Incoming, Verdict, fast, value};
+use crate::stream::{Abandoned, Gathered, Held, Incoming, Verdict, fast, value, without_request_info};
 
 /// Returns a test for interest in a subject.
 pub(super) fn interest_in(
@@ -32,6 +32,14 @@ impl StreamGroup {
         if self.batch.is_empty() {
             self.open.received_ns = fx.received_ns();
         }
+        let cleaned = match message.headers {
+            [] => None,
+            block => without_request_info(block),
+        };
+        let message = &Incoming {
+            headers: cleaned.as_deref().unwrap_or(message.headers),
+            ..*message
+        };
         if fast::is_of_batch(message)
             && let Some(reply) = message.reply
         {

@@ -11,7 +11,7 @@ use super::dedup::LastId;
 use super::gather::Held;
 use super::publish::{Asked, Incoming, Verdict};
 use super::text::{parse_ttl, value};
-use super::{Counted, Stream};
+use super::{Counted, InFlight, Stream};
 use crate::clock::Now;
 use crate::limits::{HEADER_BYTES_MAX, SUBJECT_BYTES_MAX};
 
@@ -31,7 +31,7 @@ struct Undo {
 #[derive(Debug)]
 struct SubjectBefore {
     subject: Vec<u8>,
-    last: Option<(Seq, u64)>,
+    last: Option<InFlight>,
     counted: Option<Counted>,
 }
 
@@ -216,7 +216,7 @@ impl Stream {
         };
         let before = |seq: &Seq| *seq <= undo.last_seq;
         let replaced = undo.subjects.iter().filter(|b| filter.matches(&b.subject));
-        let replaced = replaced.filter_map(|b| b.last).map(|(seq, _)| seq);
+        let replaced = replaced.filter_map(|b| b.last).map(|last| last.last_seq);
         let others = self.last_passing(&filter, undo.last_seq);
         replaced.filter(before).fold(others, Seq::max)
     }

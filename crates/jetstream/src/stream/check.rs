@@ -132,8 +132,8 @@ impl Stream {
     /// Last sequence of a subject or filter, including messages in flight; zero if there is none.
     pub(crate) fn last_of(&mut self, subject: &[u8]) -> Seq {
         if is_valid_literal(subject) {
-            if let Some((seq, _)) = self.overlay.subjects.get(subject) {
-                return *seq;
+            if let Some(in_flight) = self.overlay.subjects.get(subject) {
+                return in_flight.last_seq;
             }
             return self.store.last_for(subject).unwrap_or(Seq::ZERO);
         }
@@ -145,7 +145,7 @@ impl Stream {
         let on_its_way = self.overlay.subjects.iter();
         let matching = on_its_way
             .filter(|(s, _)| filter.matches(s))
-            .map(|(_, (seq, _))| *seq);
+            .map(|(_, in_flight)| in_flight.last_seq);
         let last = matching.filter(|seq| *seq <= up_to).max();
         last.or_else(|| {
             let filter = FilterSet::new(vec![filter.clone()]);
@@ -222,7 +222,10 @@ impl Stream {
         let state = self.store.state();
         let fail = |text: &str| Err(errors::stream_store_failed(text));
         let (in_flight, stored) = (
-            overlay.subjects.get(message.subject).map_or(0, |(_, n)| *n),
+            overlay
+                .subjects
+                .get(message.subject)
+                .map_or(0, |in_flight| in_flight.count),
             self.store.subject_state(message.subject).map_or(0, |s| s.count),
         );
         let per_subject = u64::try_from(self.config.max_msgs_per_subject)

@@ -36,7 +36,7 @@ pub(crate) use gather::{Abandoned, Batches, Gathered, Held};
 pub use publish::{Incoming, Verdict};
 pub(crate) use sourced::Sourced;
 pub use text::has_api_level;
-pub(crate) use text::{header, push_header, value, without_api_level};
+pub(crate) use text::{header, push_header, value, without_api_level, without_request_info};
 
 /// State of messages in flight, which are not applied yet.
 #[derive(Debug, Default)]
@@ -49,10 +49,19 @@ pub(crate) struct Overlay {
     pub(crate) msgs: u64,
     /// Their size as counted, bytes.
     pub(crate) bytes: u64,
-    /// Their subjects, with last sequence and number of messages.
-    pub(crate) subjects: hashbrown::HashMap<Box<[u8]>, (Seq, u64), foldhash::fast::RandomState>,
+    /// Their subjects.
+    pub(crate) subjects: hashbrown::HashMap<Box<[u8]>, InFlight, foldhash::fast::RandomState>,
     /// Counters among them, with their new values.
     pub(crate) counters: hashbrown::HashMap<Box<[u8]>, Counted, foldhash::fast::RandomState>,
+}
+
+/// The messages of one subject that are in flight.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct InFlight {
+    pub(crate) last_seq: Seq,
+    pub(crate) count: u64,
+    /// Whether the last one is a schedule.
+    pub(crate) is_schedule: bool,
 }
 
 /// A stream.

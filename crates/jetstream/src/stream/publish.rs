@@ -7,7 +7,7 @@ use natterjack_store::{BatchBuilder, NewRecord, Seq, Storage, TTL_NEVER, account
 
 use super::counter::{self, Decimal};
 use super::text::{replace_header, set_header};
-use super::{Counted, Stream};
+use super::{Counted, InFlight, Stream};
 use crate::clock::Now;
 
 /// A message as it arrives.
@@ -164,6 +164,11 @@ impl Stream {
             return Verdict::Skipped(seq);
         }
         self.note_in_flight(message.subject, block.len(), payload.len(), seq);
+        if Self::is_schedule(message, asked)
+            && let Some(entry) = self.overlay.subjects.get_mut(message.subject)
+        {
+            entry.is_schedule = true;
+        }
         match &asked.counted {
             None => Verdict::Stored(seq),
             Some(counted) => {
@@ -247,10 +252,15 @@ impl Stream {
         self.overlay.msgs += 1;
         self.overlay.bytes += size;
         self.charge.add(size);
+        let in_flight = |count| InFlight {
+            last_seq: seq,
+            count,
+            is_schedule: false,
+        };
         match self.overlay.subjects.get_mut(subject) {
-            Some(entry) => *entry = (seq, entry.1 + 1),
+            Some(entry) => *entry = in_flight(entry.count + 1),
             None => {
-                self.overlay.subjects.insert(subject.into(), (seq, 1));
+                self.overlay.subjects.insert(subject.into(), in_flight(1));
             }
         }
     }
@@ -262,11 +272,11 @@ impl Stream {
         let Some(entry) = self.overlay.subjects.get_mut(subject) else {
             return;
         };
-        if entry.0 <= seq {
+        if entry.last_seq <= seq {
             self.overlay.subjects.remove(subject);
             self.overlay.counters.remove(subject);
         } else {
-            entry.1 = entry.1.saturating_sub(1);
+            entry.count = entry.count.saturating_sub(1);
         }
     }
 }

@@ -15,6 +15,8 @@ use crate::cron::{self, BadSchedule};
 
 /// Header value that removes a completed schedule.
 const PURGE: &[u8] = b"purge";
+/// Delay until a single schedule is tried again when the account or server has no room for its message.
+const RETRY_DELAY_NS: i64 = 1_000_000_000;
 
 /// Schedules of a stream, by subject, and when each is due.
 #[derive(Debug, Default)]
@@ -91,7 +93,7 @@ fn due(block: &[u8], ts_ns: i64, now_ns: i64) -> Result<cron::Due, ApiError> {
 impl Stream {
     /// Checks a message's schedule headers; records their effect in `asked`.
     pub(super) fn check_schedule(
-        &self,
+        &mut self,
         now: Now,
         message: &Incoming<'_>,
         asked: &mut Asked<'_>,
@@ -125,7 +127,7 @@ impl Stream {
             // A subject has one schedule, which the next replaces.
             asked.flags |= flags::SCHEDULE | flags::ROLLUP_SUBJECT;
         }
-        self.check_scheduler(block, asked)
+        self.check_scheduler(message, asked)
     }
 
     fn check_schedule_fields(&self, message: &Incoming<'_>) -> Result<(), ApiError> {
@@ -166,15 +168,18 @@ impl Stream {
         asked.flags & flags::SCHEDULE != 0 && value(message.headers, headers::SCHEDULE).is_some()
     }
 
-    /// Refuses the scheduler's own headers from clients, except the one that completes a schedule.
-    fn check_scheduler(&self, block: &[u8], asked: &mut Asked<'_>) -> Result<(), ApiError> {
-        let scheduler = value(block, headers::SCHEDULER);
-        let next = value(block, headers::SCHEDULE_NEXT);
+    /// Refuses the scheduler's own headers from clients, except those that cancel a schedule on another subject.
+    fn check_scheduler(&mut self, message: &Incoming<'_>, asked: &mut Asked<'_>) -> Result<(), ApiError> {
+        let scheduler = value(message.headers, headers::SCHEDULER);
+        let next = value(message.headers, headers::SCHEDULE_NEXT);
         match (scheduler, next) {
             (None, None) => Ok(()),
-            (Some(scheduler), Some(PURGE)) if is_valid_literal(scheduler) => {
+            (Some(scheduler), Some(PURGE)) if is_valid_literal(scheduler) && scheduler != message.subject => {
                 if !self.config.allow_msg_schedules {
                     return Err(errors::MESSAGE_SCHEDULES_DISABLED);
+                }
+                if !self.may_cancel(scheduler) {
+                    return Err(errors::MESSAGE_SCHEDULES_SCHEDULER_INVALID);
                 }
                 asked.flags |= flags::SCHEDULE;
                 Ok(())
@@ -183,16 +188,29 @@ impl Stream {
         }
     }
 
-    /// Updates schedules from a stored message. Returns the subject of a completed one.
+    /// Whether `subject` is empty or ends with a schedule, in flight or stored. A cancellation purges the subject.
+    fn may_cancel(&mut self, subject: &[u8]) -> bool {
+        if let Some(in_flight) = self.overlay.subjects.get(subject) {
+            return in_flight.is_schedule;
+        }
+        self.store.last_for(subject).is_none_or(|seq| {
+            let last = self.store.load(seq);
+            last.is_ok_and(|last| value(last.headers(), headers::SCHEDULE).is_some())
+        })
+    }
+
+    /// Updates schedules from a stored message. Returns the subject of a completed or cancelled one.
     pub(crate) fn note_schedule(&mut self, record: RecordView<'_>, now: Now) -> Option<Vec<u8>> {
         let block = record.headers();
-        if value(block, headers::SCHEDULE).is_some() {
-            if let Ok(due) = due(block, record.ts_ns(), now.wall_ns) {
-                self.schedules.set(record.subject(), record.seq(), due.at_ns);
-            }
-            return None;
+        let is_schedule = value(block, headers::SCHEDULE).is_some();
+        if is_schedule && let Ok(due) = due(block, record.ts_ns(), now.wall_ns) {
+            self.schedules.set(record.subject(), record.seq(), due.at_ns);
         }
         let subject = value(block, headers::SCHEDULER)?.to_vec();
+        // A schedule may cancel another. Archives and older logs have such messages whose cancellation was never checked.
+        if is_schedule && (subject == record.subject() || !self.schedules.by_subject.contains_key(&subject)) {
+            return None;
+        }
         if value(block, headers::SCHEDULE_NEXT) == Some(PURGE) {
             self.schedules.remove(&subject);
             return Some(subject);
@@ -233,13 +251,25 @@ impl Stream {
             .and_then(|seq| self.store.load(seq).ok());
         let block = generated(&schedule, source.as_ref(), next);
         let content = source.as_ref().unwrap_or(&schedule);
+        let target = value(schedule.headers(), headers::SCHEDULE_TARGET).unwrap_or_default();
+        if !is_valid_literal(target) || self.config.sealed {
+            return true;
+        }
+        // The message is a publish like any other: it is transformed, and counts against all limits.
+        let transformed = self.stored_subject(now, target);
         let message = Incoming {
-            subject: value(schedule.headers(), headers::SCHEDULE_TARGET).unwrap_or_default(),
+            subject: transformed.as_deref().unwrap_or(target),
             reply: None,
             headers: &block,
             payload: content.payload(),
         };
-        if !is_valid_literal(message.subject) || self.check_size(&message).is_err() {
+        if self.check_size(&message).is_err() {
+            return true;
+        }
+        let wanted = interest(message.subject);
+        if wanted && self.check_usage(&message).is_err() {
+            let retry_ns = now.wall_ns.saturating_add(RETRY_DELAY_NS);
+            self.schedules.set(&subject, seq, next.at_ns.max(retry_ns));
             return true;
         }
         let mut asked = Asked {
@@ -248,7 +278,6 @@ impl Stream {
             ..Asked::default()
         };
         self.raise_ttl(&block, &mut asked);
-        let wanted = interest(message.subject);
         self.store(now, &message, &asked, batch, wanted);
         true
     }

@@ -61,6 +61,11 @@ pub(crate) fn without_api_level(block: &[u8]) -> Option<Vec<u8>> {
     header(block, headers::REQUIRED_API_LEVEL).map(|_| remove_header(block, headers::REQUIRED_API_LEVEL))
 }
 
+/// `block` without the requester's identity, which only the server may state; `None` if it has none.
+pub(crate) fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
+    header(block, headers::REQUEST_INFO).map(|_| remove_header(block, headers::REQUEST_INFO))
+}
+
 /// Appends one header field.
 pub(crate) fn push_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(name.as_bytes());

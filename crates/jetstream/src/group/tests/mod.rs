@@ -12,6 +12,7 @@ mod publish;
 mod refused;
 mod replicas;
 mod restart;
+mod schedules;
 mod sequences;
 mod served;
 mod sourced;

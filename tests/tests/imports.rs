@@ -26,6 +26,40 @@ async fn client(server: &Server, user: &str) -> Outcome<Client> {
 }
 
 #[test]
+fn a_delivery_to_an_import_does_not_run_its_stored_subject() -> Outcome {
+    run(async {
+        const INFO: &str = "$JS.API.STREAM.INFO.S";
+        let config = accounts(
+            &format!("{{service: {INFO:?}}}"),
+            &format!("{{service: {{account: A, subject: {INFO:?}}}, to: info}}"),
+        );
+        let server = Server::with_config(&config.replace("B: {", "B: { jetstream: enabled,")).await?;
+        let (owner, other) = (client(&server, "A").await?, client(&server, "B").await?);
+        owner
+            .request("$JS.API.STREAM.CREATE.S", r#"{"name":"S"}"#.into())
+            .await?;
+        let forging = r#"{"name":"F","subject_transform":{"src":"F","dest":"$JS.API.STREAM.DELETE.S"}}"#;
+        other.request("$JS.API.STREAM.CREATE.F", forging.into()).await?;
+        other.request("F", "".into()).await?;
+        let mut deliveries = other.subscribe("info").await?;
+        let consumer = r#"{"stream_name":"F","config":{"name":"C","deliver_subject":"info"}}"#;
+        other
+            .request("$JS.API.CONSUMER.CREATE.F.C", consumer.into())
+            .await?;
+        let delivery = tokio::time::timeout(SOON, deliveries.next()).await?;
+        assert_eq!(
+            delivery.map(|one| one.subject.to_string()).as_deref(),
+            Some("$JS.API.STREAM.DELETE.S")
+        );
+        // The API answers in order, so a deletion would come first.
+        let info = other.request("info", "".into()).await?;
+        let info = String::from_utf8_lossy(&info.payload);
+        assert!(info.contains(r#""name":"S""#), "{info}");
+        Ok(())
+    })
+}
+
+#[test]
 fn requests_reach_the_service_of_another_account() -> Outcome {
     run(async {
         let config = accounts(

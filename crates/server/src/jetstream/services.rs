@@ -49,6 +49,10 @@ pub(super) fn publish(stream: &Stream, message: &Routed<'_>, lane: &mut Lane) {
 struct Ingest(Arc<Stream>);
 
 impl Service for Ingest {
+    fn takes_deliveries(&self) -> bool {
+        true
+    }
+
     fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
         publish(&self.0, message, lane);
         true

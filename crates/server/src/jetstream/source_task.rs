@@ -80,6 +80,10 @@ struct Intake {
 }
 
 impl Service for Intake {
+    fn takes_deliveries(&self) -> bool {
+        true
+    }
+
     fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
         let delivered = Delivered {
             subject: message.subject.into(),

@@ -53,9 +53,26 @@ impl Wire {
         });
     }
 
-    /// Sends a JSON answer.
+    /// Sends a JSON response of the API.
     pub(super) fn answer(&mut self, reply: &[u8], json: &[u8]) {
-        self.send(reply, None, &[], json);
+        self.respond(reply, None, &[], json);
+    }
+
+    /// Sends a response of the API to `to`, if the request had a reply subject.
+    pub(super) fn respond(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], json: &[u8]) {
+        if to.is_empty() {
+            return;
+        }
+        self.body.clear();
+        self.body.extend_from_slice(headers);
+        self.body.extend_from_slice(json);
+        self.lane.route_response(&Routed {
+            subject: to,
+            reply,
+            headers_len: headers.len(),
+            body: &self.body,
+            ..Routed::default()
+        });
     }
 }
 

@@ -77,6 +77,10 @@ pub(super) struct Deliveries {
 }
 
 impl Service for Deliveries {
+    fn takes_deliveries(&self) -> bool {
+        true
+    }
+
     fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
         put(
             &self.inbox,

@@ -5,6 +5,7 @@ mod far;
 pub(crate) mod lane;
 pub(crate) mod latency;
 pub(crate) mod message;
+mod redirect;
 pub(crate) mod sub;
 pub(crate) mod trace;
 
@@ -273,6 +274,9 @@ impl Lane {
 
     /// Delivers `message`, which was routed on `to`, to one subscription.
     fn hand(&mut self, sub: &Arc<Sub>, message: &Routed<'_>, to: &[u8], encoded: &mut Encoded) -> bool {
+        if sub.refuses_deliveries() && *message.subject != *to {
+            return false;
+        }
         match &sub.target {
             Target::Client(conn) => {
                 let outcome = self.hand_to_client(sub, conn, message, to, encoded);

@@ -23,6 +23,12 @@ pub(crate) trait Service: Send + Sync + Debug {
     fn on_traced(&self, _message: &Routed<'_>, _lane: &mut Lane) -> Option<bool> {
         None
     }
+
+    /// Whether it takes deliveries of consumers, which have the stored subject and not the one they were routed on. Whoever
+    /// owns the stream chooses that subject, so no service that reads a command from it may take them.
+    fn takes_deliveries(&self) -> bool {
+        false
+    }
 }
 
 /// Target of messages.

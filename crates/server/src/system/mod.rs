@@ -57,13 +57,24 @@ pub(crate) fn say(
     body: &Value,
     encoding: Option<Encoding>,
 ) {
+    with_message(subject, reply, body, encoding, |message| lane.route(message));
+}
+
+/// Calls `route` with the message that has `body`.
+fn with_message(
+    subject: &[u8],
+    reply: Option<&[u8]>,
+    body: &Value,
+    encoding: Option<Encoding>,
+    route: impl FnOnce(&Routed<'_>) -> bool,
+) {
     let text = escape(&body.to_string());
     let packed = encoding.map(|encoding| encoding.message(text.as_bytes()));
     let (headers_len, body) = match &packed {
         Some((block, message)) => (*block, &message[..]),
         None => (0, text.as_bytes()),
     };
-    lane.route(&Routed {
+    route(&Routed {
         subject,
         reply,
         headers_len,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::encoding::Encoding;
 use super::options::Options;
-use super::{events, say, server_info, stats};
+use super::{events, server_info, stats, with_message};
 use crate::account::Account;
 use crate::conn::CloseReason;
 use crate::monitor::{Refusal, accountz, cmdline, connz, facts, healthz, jsz, queues, raftz, slowz};
@@ -59,11 +59,17 @@ struct Requester<'a> {
 
 impl Requester<'_> {
     fn say(&mut self, body: &Value) {
-        say(self.lane, self.reply, self.no_reply, body, None);
+        self.respond(body, None);
     }
 
     fn say_packed(&mut self, body: &Value) {
-        say(self.lane, self.reply, self.no_reply, body, self.encoding);
+        self.respond(body, self.encoding);
+    }
+
+    fn respond(&mut self, body: &Value, encoding: Option<Encoding>) {
+        with_message(self.reply, self.no_reply, body, encoding, |response| {
+            self.lane.route_response(response)
+        });
     }
 
     fn answer(&mut self, page: Result<Value, Refusal>) {

@@ -24,7 +24,7 @@ impl Service for UserInfo {
             return true;
         };
         let body = json!({"server": server_info(&lane.server), "data": data(conn)}).to_string();
-        lane.route(&Routed {
+        lane.route_response(&Routed {
             subject: reply,
             body: body.as_bytes(),
             ..Routed::default()

@@ -1,7 +1,7 @@
 //! Requests that create, show, pause, reset and delete consumers.
 
 use natterjack_jetstream::consumer::{Reason, check_group_name};
-use natterjack_jetstream::{Admitted, Command, Effects as _, Outcome, check_form};
+use natterjack_jetstream::{Admitted, Command, Outcome, check_form};
 use natterjack_jsapi::consumer::{ConsumerInfo, CreateRequest};
 use natterjack_jsapi::request::{ConsumerList, Pause, Reset, Unpin};
 use natterjack_jsapi::response;
@@ -371,7 +371,7 @@ impl Asked {
         let known = self.request.identity.as_ref();
         let block = known.map_or_else(Vec::new, |_| self.identity_block(task));
         // nats-server sends this answer with an empty reply subject.
-        task.wire.send(&self.request.reply, Some(b""), &block, &out);
+        task.wire.respond(&self.request.reply, Some(b""), &block, &out);
     }
 
     /// Sequence for a reset.

@@ -24,8 +24,8 @@ mod template;
 
 use std::sync::Arc;
 
+use natterjack_jetstream::has_api_level;
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
-use natterjack_jetstream::{Effects as _, has_api_level};
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
 
@@ -186,6 +186,10 @@ impl ApiTask {
         let Some(call) = ApiCall::parse(&request.rest) else {
             return moves::move_own(&self.account, request).await;
         };
+        // As on nats-server. Otherwise a republished message or a publish ack could reset a consumer.
+        if request.reply.is_empty() && matches!(call, ApiCall::ConsumerReset { .. }) {
+            return;
+        }
         if self.account.jetstream.is_clustered() {
             self.serve_in_cluster(request, &call).await;
         } else if clustered_only(&call) {
@@ -380,7 +384,7 @@ impl Asked {
     }
 
     fn tell(&self, task: &mut StreamTask, headers: &[u8], out: &[u8]) {
-        task.wire.send(&self.request.reply, None, headers, out);
+        task.wire.respond(&self.request.reply, None, headers, out);
         audit::answered(&mut task.wire, &self.account, &self.request, out);
     }
 

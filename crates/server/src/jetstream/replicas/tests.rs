@@ -124,6 +124,10 @@ pub(in crate::jetstream) async fn until<T, F: Future<Output = Option<T>>>(
 struct Inbound(Mutex<Vec<(String, String)>>);
 
 impl Service for Inbound {
+    fn takes_deliveries(&self) -> bool {
+        true
+    }
+
     fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let reply = text(message.reply.unwrap_or_default());

@@ -195,9 +195,8 @@ impl Live {
 
     /// Most client connections at a time.
     pub(crate) fn max_connections(&self) -> Option<usize> {
-        let most = usize::try_from(self.options.limits.max_connections).ok();
-        most.filter(|most| *most > 0)
-            .or(self.logins.refuses_clients.then_some(0))
+        let most = usize::try_from(self.options.limits.max_connections).ok()?;
+        (most > 0 || self.logins.refuses_clients).then_some(most)
     }
 
     /// Whether a client must log in.

@@ -199,14 +199,13 @@ async fn serve(
     tls.warn();
     ocsp::peer::protect_all(&server, &tls);
     server.resolver_tls.store(tls.resolver.clone());
-    let leafnodes = settings.leafnodes.unwrap_or_default();
     let live = Live::new(server.options.clone())
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(settings.logins))
         .with_presentation(settings.presentation)
         .with_trust(settings.trust)
         .with_mqtt(settings.mqtt)
-        .with_leafnodes(Arc::new(leafnodes.clone()));
+        .with_leafnodes(Arc::new(settings.leafnodes.clone().unwrap_or_default()));
     live.check_logins();
     live::limit_leaf_nodes(&server.accounts, &live);
     server.live.store(Arc::new(live));
@@ -216,7 +215,7 @@ async fn serve(
     if let Some(gateways) = settings.gateways {
         gateway::join(&server, gateways, tls.gateways);
     }
-    leaf::prepare(&server, leafnodes, tls.leafnodes);
+    leaf::prepare(&server, settings.leafnodes.unwrap_or_default(), tls.leafnodes);
     server.accounts.link(&settings.links);
     settings.remarks.iter().for_each(|line| tracing::warn!("{line}"));
     prepare_operators(&server, settings.operators.resolver)?;

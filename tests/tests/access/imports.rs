@@ -1,5 +1,7 @@
 //! An import ends when its activation is revoked or expires, while its subscribers stay connected.
 
+use std::time::Duration;
+
 use natterjack_tests::{Outcome, Server, run_within, within};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
@@ -79,6 +81,14 @@ async fn crossing(shop: &mut Wire, partner: &mut Wire) -> Outcome<Vec<String>> {
     Ok([partner.until("end").await?, shop.until("done").await?].concat())
 }
 
+async fn until_nothing_crosses(shop: &mut Wire, partner: &mut Wire) -> Outcome {
+    let mut ticks = tokio::time::interval(Duration::from_millis(100));
+    while !crossing(shop, partner).await?.is_empty() {
+        ticks.tick().await;
+    }
+    Ok(())
+}
+
 #[test]
 fn an_activation_is_revoked_or_expires() -> Outcome {
     run_within(TEST_LIMIT, async {
@@ -93,14 +103,12 @@ fn an_activation_is_revoked_or_expires() -> Outcome {
                 let revocations = json!({accounts.partner.public_key(): unix_s()});
                 server.reload(&accounts.config(&revocations)?).await?;
             } else {
-                let mut ticks = tokio::time::interval(std::time::Duration::from_millis(100));
-                let expiry = async {
-                    while !crossing(&mut shop, &mut partner).await?.is_empty() {
-                        ticks.tick().await;
-                    }
-                    Ok(())
-                };
-                within("the expiry", LIMIT, expiry).await?;
+                within(
+                    "the expiry",
+                    LIMIT,
+                    until_nothing_crosses(&mut shop, &mut partner),
+                )
+                .await?;
             }
             assert_eq!(crossing(&mut shop, &mut partner).await?, [""; 0]);
         }

@@ -7,6 +7,7 @@ mod logins;
 mod mqtt_sessions;
 mod permissions;
 mod revalidation;
+mod rules;
 mod setup;
 mod untrusted_leaf;
 mod wire;

@@ -132,9 +132,8 @@ fn a_reload_unpins_a_certificate_that_was_accepted() -> Outcome {
                         &(certificates.block("server", &tls) + "\nauthorization { timeout: 200 }"),
                     )
                 } else {
-                    ports.for_users(|_| {
-                        Some(certificates.block("server", &format!("{tls}, handshake_first: true")))
-                    })
+                    let block = certificates.block("server", &format!("{tls}, handshake_first: true"));
+                    ports.for_users(|_| Some(block.clone()))
                 })
             };
             let mut server = start(&None, &config(&["stolen", "spare"])?).await?;

@@ -156,25 +156,24 @@ impl Review {
             ..Routed::default()
         });
         self.lane.flush();
-        let (inbox, request) = (&self.inbox, self.requests);
-        let answer = async {
-            loop {
-                inbox.arrived().await;
-                let mut mail = Pile::default();
-                inbox.take(&mut mail);
-                for item in mail.0 {
-                    match item {
-                        Item::Answer(number, answer) if number == request => {
-                            return outcome(answer.payload());
-                        }
-                        _ => {}
-                    }
-                }
-            }
-        };
         let wait = Duration::from_nanos(self.live.mqtt.api_timeout_ns.unsigned_abs());
-        timeout(wait, answer)
+        timeout(wait, answer_to(self.requests, &self.inbox))
             .await
             .unwrap_or_else(|_| Err(Failure::silence("timeout")))
+    }
+}
+
+/// Waits for the answer to `request`, and drops others: a stream behind a leaf connection may answer too.
+async fn answer_to(request: u64, inbox: &Inbox) -> Result<Value, Failure> {
+    loop {
+        inbox.arrived().await;
+        let mut mail = Pile::default();
+        inbox.take(&mut mail);
+        for item in mail.0 {
+            match item {
+                Item::Answer(number, answer) if number == request => return outcome(answer.payload()),
+                _ => {}
+            }
+        }
     }
 }

@@ -21,12 +21,27 @@ pub(super) type Issued = Arc<Mutex<Vec<(String, String)>>>;
 /// A service that admits the passwords `right…` and, for [`LIFE_S`], `brief`. It approves `stale` in an expired answer.
 pub(super) struct Callout {
     /// Signs the answers.
-    pub(super) issuer: KeyPair,
+    issuer: KeyPair,
     /// Signs the users.
-    pub(super) account: KeyPair,
+    account: KeyPair,
 }
 
 impl Callout {
+    /// A service for [`Self::config`].
+    pub(super) fn configured() -> Self {
+        let issuer = KeyPair::new_account();
+        Self {
+            account: issuer.clone(),
+            issuer,
+        }
+    }
+
+    /// Serves a server with [`Self::config`].
+    pub(super) async fn serve_configured(self, server: &Server) -> Outcome<Issued> {
+        let options = ConnectOptions::with_user_and_password("auth".into(), "auth".into());
+        self.serve(options.connect(server.url()).await?).await
+    }
+
     /// The configuration for a service that logs in as `auth`, and puts users into `APP`.
     pub(super) fn config(&self) -> String {
         format!(
@@ -60,7 +75,7 @@ impl Callout {
     }
 
     /// Answers on `client` until the test ends.
-    pub(super) async fn serve(self, client: Client) -> Outcome<Issued> {
+    async fn serve(self, client: Client) -> Outcome<Issued> {
         let mut requests = client.subscribe("$SYS.REQ.USER.AUTH").await?;
         settled(&client).await?;
         let issued = Issued::default();

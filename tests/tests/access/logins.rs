@@ -1,6 +1,5 @@
 //! Authentication method by listener: the right credentials get in, and no wrong or missing ones do.
 
-use async_nats::ConnectOptions;
 use natterjack_tests::{Outcome, RawConnection, Server, run_within};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
@@ -225,16 +224,33 @@ fn auth_callout() -> Outcome {
     attempts.push((Credentials::of(json!({"user": "anna", "pass": "right"})), true));
     run_within(TEST_LIMIT, async {
         for program in programs() {
-            let issuer = KeyPair::new_account();
-            let callout = Callout {
-                account: issuer.clone(),
-                issuer,
-            };
+            let callout = Callout::configured();
             let target =
                 Target::start(program, |ports| ports.for_users(|_| None) + &callout.config()).await?;
-            let service = ConnectOptions::with_user_and_password("auth".into(), "auth".into());
-            callout.serve(service.connect(target.server.url()).await?).await?;
+            callout.serve_configured(&target.server).await?;
             target.check(&Listener::OF_USERS, &attempts).await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn the_auth_callout_learns_that_a_user_needs_a_proxy() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        for program in programs() {
+            let callout = Callout::configured();
+            let user = "APP { users: [ {user: right, password: right, proxy_required: true} ],";
+            let target = Target::start(program, |_| callout.config().replace("APP {", user)).await?;
+            let stream = target.ports.dial(&target.server, Listener::Client).await?;
+            let watcher = Wire::log_in(stream, Listener::Client, None, &Credentials::user("auth")).await?;
+            let mut watcher = watcher.ok_or("refused")?;
+            watcher.subscribe("$SYS.ACCOUNT.CLIENT.AUTH.ERR", None).await;
+            assert!(watcher.answers().await);
+            callout.serve_configured(&target.server).await?;
+            target
+                .expect(Listener::Client, None, &Credentials::user("right"), false)
+                .await?;
+            watcher.until("$SYS.ACCOUNT.CLIENT.AUTH.ERR").await?;
         }
         Ok(())
     })

@@ -1,8 +1,6 @@
 //! Connection kind by event: a reload, a revocation or an expiry closes the connections that it concerns, and no others.
 
-use async_nats::ConnectOptions;
-use natterjack_tests::{Outcome, Server, eventually, run_within};
-use nkeys::KeyPair;
+use natterjack_tests::{Outcome, RawConnection, Server, eventually, run_within};
 use serde_json::json;
 
 use super::callouts::{Accounts, Callout, LIFE_S};
@@ -91,6 +89,49 @@ fn a_reload_closes_an_open_server() -> Outcome {
             let leaf_nodes = wires.split_off(clients);
             expect(wires, leaf_nodes).await?;
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_reload_closes_a_subscriber_that_never_logged_in() -> Outcome {
+    run_within(TEST_LIMIT, async {
+        let mut server = start(&None, "max_payload: 1024").await?;
+        let mut subscriber = RawConnection::open(server.address()).await?;
+        subscriber.send(b"SUB secret 1\r\n").await?;
+        assert_eq!(subscriber.line().await?, "+OK");
+        server
+            .reload("authorization { token: secret, timeout: 200 }")
+            .await?;
+        assert!(
+            subscriber
+                .until_closed()
+                .await?
+                .ends_with("-ERR 'Authorization Violation'\r\n")
+        );
+        Ok(())
+    })
+}
+
+#[test]
+fn a_second_connect_keeps_no_subscription_of_the_first_user() -> Outcome {
+    let users = r#"authorization { users: [ {user: anna, password: anna}
+        {user: bert, password: bert, permissions: {subscribe: "end"}} ] }"#;
+    run_within(TEST_LIMIT, async {
+        let (server, anna) = (start(&None, users).await?, || Ok(Credentials::user("anna")));
+        let mut client = connect(&server, Ports::new()?, &[Listener::Client], None, anna)
+            .await?
+            .remove(0);
+        for subject in ["secret", "end"] {
+            client.subscribe(subject, None).await;
+        }
+        client
+            .send(b"CONNECT {\"user\":\"bert\",\"pass\":\"bert\"}\r\n")
+            .await;
+        for subject in ["secret", "end"] {
+            client.publish(subject, None).await;
+        }
+        assert_eq!(client.until("end").await?, [""; 0]);
         Ok(())
     })
 }
@@ -281,14 +322,10 @@ fn a_jwt_expires() -> Outcome {
 #[test]
 fn a_user_of_the_auth_callout_expires() -> Outcome {
     run_within(TEST_LIMIT, async {
-        let (issuer, ports) = (KeyPair::new_account(), Ports::new()?);
-        let callout = Callout {
-            account: issuer.clone(),
-            issuer,
-        };
+        let ports = Ports::new()?;
+        let callout = Callout::configured();
         let server = start(&None, &(ports.for_users(|_| None) + &callout.config())).await?;
-        let service = ConnectOptions::with_user_and_password("auth".into(), "auth".into());
-        callout.serve(service.connect(server.url()).await?).await?;
+        callout.serve_configured(&server).await?;
         let kept = connect(&server, ports, &Listener::OF_USERS, None, || {
             Ok(Credentials::user("right"))
         })

@@ -150,10 +150,12 @@ impl Session {
             });
         }
         self.permit(grant.identity);
+        // Also after a second CONNECT, which may name a user with fewer rights.
+        self.review_subscriptions();
         match cause {
             Cause::Connect => self.accept(login.presented, shown),
             Cause::Silence => self.enter(),
-            Cause::Reload => self.review_subscriptions(),
+            Cause::Reload => {}
         }
         if self.admission.is_some() {
             self.keep_to_limits();

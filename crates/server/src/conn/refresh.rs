@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use natterjack_auth::Verdict;
-use natterjack_proto::ServerError;
+use natterjack_proto::{Connect, ServerError};
 
 use super::CloseReason;
 use super::login::Cause;
@@ -29,6 +29,9 @@ impl Session {
             self.log_in(self.connect.clone(), Cause::Reload);
         } else if !self.is_pinned() {
             self.conn.close(CloseReason::TlsHandshakeFailure);
+        } else if self.live.requires_auth() && !self.conn.facts.lock().subs.is_empty() {
+            // It skipped CONNECT while the server was open, and would get messages until the timeout.
+            self.log_in(Connect::default(), Cause::Silence);
         } else if self.live.requires_auth() || self.conn.is_mqtt() {
             self.auth_deadline
                 .get_or_insert_with(|| now + self.live.auth_timeout_ns());

@@ -77,6 +77,9 @@ fn line(leaf: &Arc<Leaf>, with_subs: bool) -> Value {
     }
     let compression = conn.io.s2().map_or("off", |s2| s2.level().name());
     line.insert("compression".into(), compression.into());
+    if let Some(key) = &conn.facts.lock().proxy {
+        line.insert("proxy".into(), json!({"key": key}));
+    }
     line.into()
 }
 

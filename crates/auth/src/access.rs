@@ -22,6 +22,8 @@ pub enum Party {
     Client,
     /// A client in the system account.
     SystemClient,
+    /// The server, on behalf of an MQTT client's session.
+    MqttSession,
     /// A leaf node, or the hub of one.
     Leaf,
     /// A server of the same cluster.
@@ -90,7 +92,7 @@ const TRAFFIC: &[Action] = &[
 ];
 
 /// Every prefix with a treatment of its own; the first matching row counts. None exempts more than nats-server does.
-const PREFIXES: [Prefix; 8] = [
+const PREFIXES: [Prefix; 9] = [
     // Servers route these by the hashes in them, past the publisher's permissions for the subject behind.
     Prefix {
         prefixes: &[GATEWAY_REPLY, b"$GR."],
@@ -140,6 +142,13 @@ const PREFIXES: [Prefix; 8] = [
         parties: &[Party::Leaf],
         actions: TRAFFIC,
         treatment: Treatment::MqttTopic,
+    },
+    // Consumers deliver a session's QoS 1 and 2 messages here. Its topics are checked like any subscription.
+    Prefix {
+        prefixes: &[b"$MQTT.sub.", b"$MQTT.deliver.pubrel."],
+        parties: &[Party::MqttSession],
+        actions: &[Action::Subscribe],
+        treatment: Treatment::Unlisted,
     },
     // The MQTT streams of a cluster may be led by any of its servers.
     Prefix {

@@ -173,3 +173,28 @@ fn a_will_cannot_write_to_the_records_of_sessions() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn deliveries_with_qos_1_need_no_allow_entry_but_can_be_denied() -> Outcome {
+    let users = r#"authorization { users: [
+        {user: listed, password: listed, permissions: {subscribe: "door"}}
+        {user: denied, password: denied, permissions: {subscribe: {deny: "$MQTT.sub.>"}}} ] }"#;
+    run_within(TEST_LIMIT, async {
+        for program in programs() {
+            let ports = Ports::new()?;
+            let server = start(&program, &(ports.for_users(|_| None) + users)).await?;
+            for (user, qos, granted) in [("listed", 1, 1), ("denied", 0, 0), ("denied", 1, 0x80)] {
+                let mut device = log_in(&server, ports, user, &format!("device{}", unique()), true).await?;
+                device
+                    .send_packet(0x82, &[&[0, 1], &text("door")[..], &[qos]].concat())
+                    .await;
+                assert_eq!(
+                    device.packet().await,
+                    Some((0x90, vec![0, 1, granted])),
+                    "{program:?} {user}"
+                );
+            }
+        }
+        Ok(())
+    })
+}

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use natterjack_auth::Verdict;
+use natterjack_auth::access::{Action, Party, decide};
 use natterjack_mqtt::error::Quoted;
 use natterjack_mqtt::{Filter, QoS, encode, record, topic};
 use natterjack_subject::is_valid_subject;
@@ -102,6 +103,13 @@ impl Client {
         if qos == QoS::ExactlyOnce && self.guest.live().mqtt.downgrade_qos2_subscribe {
             qos = QoS::AtLeastOnce;
         }
+        if !self.may_consume(qos) {
+            refuse(
+                self,
+                "the user is denied the subjects on which this QoS is delivered",
+            );
+            return None;
+        }
         if !self.listen(&subject, qos) {
             return None;
         }
@@ -151,6 +159,24 @@ impl Client {
         let subscription = super::session::Subscription { qos, live };
         session.subscriptions.insert(subject.to_owned(), subscription);
         true
+    }
+
+    /// Whether the client's permissions let its session subscribe to the deliveries that `qos` needs.
+    fn may_consume(&self, qos: QoS) -> bool {
+        let permissions = self.conn.facts.lock().permissions.clone();
+        let allows = |prefix: &str| {
+            let subject = format!("{prefix}*");
+            decide(
+                Party::MqttSession,
+                permissions.as_deref(),
+                Action::Subscribe,
+                subject.as_bytes(),
+                None,
+            )
+            .is_allowed()
+        };
+        (qos < QoS::AtLeastOnce || allows(record::DELIVER_PREFIX))
+            && (qos < QoS::ExactlyOnce || allows(record::DELIVER_RELEASE_PREFIX))
     }
 
     /// Makes the consumers of a subscription, as far as they are not there.
@@ -334,7 +360,7 @@ impl Client {
         }
         for (subject, qos) in &record.subs {
             let qos = QoS::from_number(*qos).unwrap_or_default();
-            if self.must_leave(subject) || !self.listen(subject, qos) {
+            if self.must_leave(subject) || !self.may_consume(qos) || !self.listen(subject, qos) {
                 continue;
             }
             for (_, key) in parts(subject) {

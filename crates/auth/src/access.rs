@@ -4,7 +4,7 @@
 //! A link to another server has [`Permissions`] like a client: `publish` limits the messages that come from it, `subscribe`
 //! those that go to it. Subjects that are not simply matched against those lists are in one table, `PREFIXES`.
 
-use natterjack_subject::{collides, is_literal, is_subset};
+use natterjack_subject::{collides, is_literal, is_subset, tokens};
 
 use crate::{Permissions, Rule, SubjectRules, Verdict};
 
@@ -215,6 +215,19 @@ fn has_empty_token(subject: &[u8]) -> bool {
     subject.split(|byte| *byte == b'.').any(<[u8]>::is_empty)
 }
 
+/// Whether a subscription to the subject of `rule` gets a message on `subject`, in which `>` is an ordinary token.
+fn would_receive(rule: &Rule, subject: &[u8]) -> bool {
+    let mut rest = tokens(subject);
+    for wanted in tokens(rule.subject.as_bytes()) {
+        match (wanted, rest.next()) {
+            (b">", Some(_)) => return true,
+            (_, Some(token)) if wanted == b"*" || wanted == token => {}
+            _ => return false,
+        }
+    }
+    rest.next().is_none()
+}
+
 impl Request<'_> {
     /// The treatment of `subject` and the text behind its prefix, if a row of the table applies.
     #[inline]
@@ -323,13 +336,12 @@ impl Request<'_> {
     /// Whether an entry denies all of `subject`. An entry for a queue group denies only that group.
     fn is_denied(&self, rules: &SubjectRules, subject: &[u8]) -> bool {
         let denies = |rule: &Rule| match (self.party, self.action) {
-            (Party::Client | Party::SystemClient, Action::Publish) | (Party::Route, Action::Announce) => {
-                rule.subject.matches(subject)
-            }
+            (Party::Client | Party::SystemClient, Action::Publish) => would_receive(rule, subject),
+            (Party::Route, Action::Announce) => rule.subject.matches(subject),
             (_, Action::Subscribe | Action::Announce) => {
                 self.concerns(rule) && is_subset(subject, rule.subject.as_bytes())
             }
-            _ => self.concerns(rule) && rule.subject.matches(subject),
+            _ => self.concerns(rule) && would_receive(rule, subject),
         };
         rules.deny.iter().any(denies) && !has_empty_token(subject)
     }

@@ -163,6 +163,11 @@ fn only_the_system_account_publishes_raft_subjects() {
 fn a_wildcard_in_a_published_subject_is_an_ordinary_token() {
     let lists = rules(&[], &["secret.*"]);
     for party in [Party::Client, Party::Leaf] {
-        assert!(!allows(party, &lists, Action::Deliver, "secret.>"));
+        for action in MESSAGES {
+            assert!(
+                !allows(party, &lists, *action, "secret.>") && !allows(party, &lists, *action, "secret.*")
+            );
+            assert!(allows(party, &lists, *action, "secret.>.more"));
+        }
     }
 }

@@ -122,9 +122,13 @@ impl Login {
     /// # Errors
     /// The connection is refused, and the cause logged.
     pub(crate) async fn run(&mut self, deadline: Option<u64>) -> Result<Admitted, Denied> {
-        let mut fetched = None;
+        let (mut fetched, mut is_first) = (None, !self.is_revalidation);
         loop {
-            match self.step()? {
+            let step = self.step()?;
+            if std::mem::take(&mut is_first) {
+                self.log_certificate(&step);
+            }
+            match step {
                 Step::Admit(grant) => return self.admit(grant),
                 Step::Check(check) => {
                     let result = self.server.password_checks.submit(check.clone());
@@ -197,9 +201,6 @@ impl Login {
     }
 
     fn admit(&self, mut grant: Grant) -> Result<Admitted, Denied> {
-        if !self.is_revalidation {
-            self.log_certificate();
-        }
         let identity = &mut grant.identity;
         if grant.approval.is_some() && identity.user.is_none() {
             identity.user = named_by(&self.credentials(), None);
@@ -216,15 +217,18 @@ impl Login {
         }
     }
 
-    fn log_certificate(&self) {
-        let Some((user, by)) = &self.evidence.certified else {
+    /// Logs how the certificate was mapped to a user, if the first `step` has tried that.
+    fn log_certificate(&self, step: &Step) {
+        let certified = self.evidence.certified.as_ref();
+        if certified.is_none() && !matches!(step, Step::Refuse(Denial::UnknownCertificate)) {
             return;
-        };
+        }
         let label = self.conn.label();
         let peer = self.conn.io.tls().and_then(|tls| tls.peer.as_ref());
         if peer.is_some_and(|peer| peer.shown.len() > 1) {
             tracing::debug!("{label} - Multiple peer certificates found, selecting first");
         }
+        let Some((user, by)) = certified else { return };
         tracing::debug!("{label} - Using {by} for auth [{user:?}]");
         if let Some(sent) = given(&self.presented.user).filter(|sent| sent != user) {
             tracing::warn!("User {sent:?} found in connect proto, but user required from cert");

@@ -149,7 +149,7 @@ async def case_info_and_monitoring_are_alike():
         assert str(block.pop("port")) == port and all(str(info.pop("port")) == port for info in infos)
         kept = {"cid", "kind", "type", "ip", "name", "authorized_user", "in_msgs"}
         listed = [{key: one[key] for key in sorted(kept & one.keys())} for one in connections["connections"]]
-        changing = {"server_id", "server_name", "xkey", "client_id", "natterjack"}
+        changing = {"server_id", "server_name", "xkey", "client_id", "natterjack", "git_commit"}
         infos = [{key: value for key, value in info.items() if key not in changing} for info in infos]
         for one in listed:
             one.pop("cid")

@@ -147,7 +147,13 @@ async fn latencies_are_counted_from_publish_to_delivery() -> Outcome {
     while let Some(message) = messages.next().await {
         message?.ack().await?;
     }
-    let said = server.page("/metrics").await?;
+    // A delivery is counted after it has been sent.
+    let said = eventually("all deliveries to be counted", LIMIT, || async {
+        let said = server.page("/metrics").await?;
+        let count = value(&said, "delivery_seconds_count{replicas=\"1\"}")?;
+        Ok((count.to_string() == MESSAGES.to_string()).then_some(said))
+    })
+    .await?;
     for name in ["publish_ack", "commit", "delivery"] {
         let count = value(&said, &format!("{name}_seconds_count{{replicas=\"1\"}}"))?;
         assert_eq!(count.to_string(), MESSAGES.to_string(), "{name}: {said}");

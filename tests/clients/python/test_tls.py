@@ -125,6 +125,9 @@ def lines(server, since):
         # Two timers of nats-server end the same handshake, and only sometimes both say so.
         if "TLS handshake timeout" in line:
             continue
+        # A random server id may contain "TLS".
+        if re.search(r"\]   (Name|ID): ", line):
+            continue
         if re.search(r"TLS|closed|cert|authentication|Reload|throttling", line):
             for pattern, text in CHANGING:
                 line = re.sub(pattern, text, line)

@@ -93,7 +93,7 @@ const TRAFFIC: &[Action] = &[
 
 /// Every prefix with a treatment of its own; the first matching row counts. None exempts more than nats-server does.
 const PREFIXES: [Prefix; 9] = [
-    // Servers route these by the hashes in them, past the publisher's permissions for the subject behind.
+    // Servers strip this prefix when routing, which would bypass the permissions for the remaining subject.
     Prefix {
         prefixes: &[GATEWAY_REPLY, b"$GR."],
         parties: CLIENTS,

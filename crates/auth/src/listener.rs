@@ -13,7 +13,7 @@ use crate::proxy::{Passage, Proxies};
 use crate::users::Users;
 use crate::{CertificateNames, Credentials, Identity, Login, PasswordCheck};
 
-/// Everything that decides about logins on one listener.
+/// The authentication settings of one listener.
 #[derive(Clone, Copy)]
 pub struct Listener<'a> {
     /// The configured users.
@@ -71,13 +71,13 @@ impl Attempt<'_> {
 pub struct Evidence {
     /// The proxy that the connection comes through.
     pub passage: Passage,
-    /// The user that its certificate maps to, and the kind of name that matched.
+    /// The user that `verify_and_map` found for the client certificate, and the certificate field that matched.
     pub certified: Option<(String, &'static str)>,
     /// The last check of a hashed password, and whether the password was right.
     pub password: Option<(PasswordCheck, bool)>,
     /// The answer of the auth callout.
     pub approval: Option<Arc<Approval>>,
-    /// Its verified JWT, and whether that only leads to an auth callout.
+    /// The verified user JWT, and whether it is a sentinel that only triggers an auth callout.
     token: Option<(Arc<Admission>, bool)>,
 }
 
@@ -271,8 +271,8 @@ impl Listener<'_> {
         let Some(approval) = &mut evidence.approval else {
             return Step::Ask(service, Some(admission));
         };
-        // The JWT that the service issued is checked against the accounts as they are now. Asking again would issue another
-        // key, which no revocation names.
+        // Revalidate the JWT that the callout issued instead of calling out again: a new JWT would have a new user key, and
+        // so escape a revocation.
         let home = (self.home)(&approval.identity.account);
         if !approval.stands(&service, home.as_ref()) {
             match approval.renewed(&service, home, now) {

@@ -21,7 +21,7 @@ pub(crate) struct Live {
     pub(crate) options: Options,
     /// The users of each listener, derived at the first use.
     listeners: OnceLock<Arc<Listeners>>,
-    /// Whether this is the version for clients that come by WebSocket.
+    /// Whether this is the copy of the configuration with the `websocket` block's overrides applied.
     is_of_websockets: bool,
     /// TLS of clients.
     pub(crate) tls: Arc<Clients>,

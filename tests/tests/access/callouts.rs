@@ -1,4 +1,4 @@
-//! An auth callout service, and operator mode with JetStream, for the tables.
+//! Fixtures for the access tests: an auth callout service, and an operator-mode server with JetStream.
 
 use std::sync::{Arc, Mutex};
 

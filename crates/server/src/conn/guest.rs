@@ -117,7 +117,7 @@ impl Guest {
         Some(subject)
     }
 
-    /// Whether the client may publish to `subject`, after the account's mappings; logs a refusal.
+    /// Whether the client may publish to `subject` once subject mappings are applied. Logs a permissions violation if not.
     pub(crate) fn check_publish(&mut self, subject: &[u8]) -> bool {
         let session = &mut self.session;
         let mapped = session.lane.mapped(subject);

@@ -25,8 +25,8 @@ fn partial_publish(input: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 impl Session {
-    /// Starts the trace that `message` asks for; `mapped` is its subject after mappings. Breaks if the message must be
-    /// dropped, and otherwise returns its new headers if they change.
+    /// Starts the trace that `message` asks for; `mapped` is its subject after mappings. Returns `Break` to drop the
+    /// message, or `Continue` with a rewritten copy if its headers must change.
     #[cold]
     pub(super) fn trace_publish(
         &mut self,

@@ -220,7 +220,7 @@ pub(super) fn default_account(server: &Server, conn: &Conn) -> Option<String> {
     Some(leafs.options.account.clone()).filter(|account| !account.is_empty())
 }
 
-/// The listener that a connection came by.
+/// The login settings of the listener that accepted a connection.
 pub(super) struct Port<'a> {
     pub(super) users: Arc<Users>,
     pub(super) proxies: Cow<'a, Proxies>,

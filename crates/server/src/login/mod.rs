@@ -136,7 +136,7 @@ impl Login {
                     self.evidence.password = Some((check, identity.is_some()));
                 }
                 Step::Ask(service, token) => {
-                    // Boxed: most logins never need the room.
+                    // Boxed, so that logins without a callout have a small future.
                     let approval = Box::pin(self.ask(service, token)).await?;
                     self.evidence.approval = Some(Arc::new(approval));
                 }

@@ -1,6 +1,6 @@
 //! After a reload, removes the retained messages that their users could not publish any more.
 //!
-//! Each server reviews the messages that came by itself, and only those of configured users whose rights have changed.
+//! Each server checks the messages that were published through it, and only those of configured users whose rights have changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ struct Review {
     live: Arc<Live>,
     /// Hash of this server's name.
     origin: String,
-    /// Stands for a connection in reply subjects.
+    /// Takes the place of a connection id in reply subjects.
     id: u64,
     inbox: Arc<Inbox>,
     requests: u64,
@@ -101,7 +101,7 @@ impl Review {
         }
     }
 
-    /// Removes `message` if it came by this server from a user who may not publish it now.
+    /// Deletes the retained `message` if it was published through this server by a user who has since lost the permission.
     async fn check(&mut self, message: &Value, changed: &Changed) -> Result<(), Failure> {
         let (headers, _) = content(message);
         let headers = Headers::new(&headers);

@@ -71,7 +71,7 @@ pub(super) struct Session {
     pub(super) record: record::Session,
     /// The user whose session it is.
     pub(super) owner: Option<Owner>,
-    /// Whether it stands beside another user's session with the same client id.
+    /// Whether it is stored separately from another user's session with the same client id.
     is_detached: bool,
     /// Sequence of the stored record; 0 before there is one.
     pub(super) sequence: u64,

@@ -29,8 +29,8 @@ pub(crate) fn supports_tracing(protocol: impl Into<i128>) -> bool {
     protocol.into() >= PROTOCOL_MIN.into()
 }
 
-/// Whether the server at the end of a route or gateway traces messages. A Natterjack without `nj_trace` announces the
-/// protocol version, but does not.
+/// Whether a route or gateway peer supports message tracing. Older Natterjack versions announce a protocol version that
+/// implies it without supporting it, so a Natterjack peer must also set `nj_trace`.
 pub(crate) fn announces_tracing(info: &RouteInfo) -> bool {
     let is_natterjack = info.nj_first || !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
     supports_tracing(info.proto) && (info.nj_trace || !is_natterjack)

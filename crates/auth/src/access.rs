@@ -294,8 +294,10 @@ impl Request<'_> {
 
     /// The verdict on an allowed `subject`: a subscription that overlaps a deny entry is filtered.
     fn granted(&self, rules: &SubjectRules, subject: &[u8]) -> Verdict {
-        let overlaps = |rule: &Rule| self.concerns(rule) && collides(rule.subject.as_bytes(), subject);
-        if self.action == Action::Subscribe && rules.deny.iter().any(overlaps) && !has_empty_token(subject) {
+        if self.action == Action::Subscribe
+            && self.overlaps(&rules.deny, subject)
+            && !has_empty_token(subject)
+        {
             Verdict::Filtered
         } else {
             Verdict::Allowed
@@ -311,9 +313,7 @@ impl Request<'_> {
             _ if has_empty_token(subject) => false,
             // Wider interest crosses a leaf connection, since each message is checked.
             (Party::Leaf, Action::Subscribe | Action::Announce) if !is_literal(subject) => {
-                let overlaps =
-                    |rule: &Rule| self.concerns(rule) && collides(rule.subject.as_bytes(), subject);
-                allow.iter().any(overlaps)
+                self.overlaps(allow, subject)
             }
             (Party::Route, Action::Announce) | (_, Action::Publish | Action::Reply) => {
                 allow.iter().any(|rule| rule.subject.matches(subject))
@@ -344,6 +344,13 @@ impl Request<'_> {
             _ => self.concerns(rule) && would_receive(rule, subject),
         };
         rules.deny.iter().any(denies) && !has_empty_token(subject)
+    }
+
+    /// Whether some message could match both `subject` and one of `rules`.
+    fn overlaps(&self, rules: &[Rule], subject: &[u8]) -> bool {
+        rules
+            .iter()
+            .any(|rule| self.concerns(rule) && collides(rule.subject.as_bytes(), subject))
     }
 
     /// Whether `rule` applies to the queue group of the request.

@@ -18,6 +18,7 @@ use super::{Denied, Login};
 use crate::conn::{CloseReason, Conn};
 use crate::server::Server;
 use crate::server_link::{Refused, ServerLink, say};
+use crate::tls::passes_pins;
 
 /// Longest wait for an expiry before the wall clock, which may be set meanwhile, is read again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -59,15 +60,12 @@ impl Watch {
         conn: &Arc<Conn>,
         pinned: impl Fn() -> Option<BTreeSet<String>> + Send + 'static,
     ) -> Option<Self> {
-        let peer = conn.io.tls()?.peer.as_ref();
-        let key = peer
-            .and_then(|peer| peer.shown.first())
-            .map(|own| own.key.clone());
+        conn.io.tls()?;
         let (conn, mut changes) = (Arc::clone(conn), server.revalidations.subscribe());
         let task = tokio::spawn(async move {
             loop {
-                let pinned = pinned().unwrap_or_default();
-                if !pinned.is_empty() && !key.as_ref().is_some_and(|key| pinned.contains(key)) {
+                let peer = conn.io.tls().and_then(|tls| tls.peer.as_ref());
+                if !passes_pins(&pinned().unwrap_or_default(), peer) {
                     return close(&conn, &unpinned(&conn));
                 }
                 if changes.changed().await.is_err() {

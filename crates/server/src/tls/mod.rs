@@ -10,6 +10,7 @@ mod stream;
 mod throttle;
 mod trust;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -288,6 +289,12 @@ fn provider(tls: &Tls) -> CryptoProvider {
     provider
 }
 
+/// Whether `pinned_certs` admit the certificate of `peer`. An empty set admits all.
+pub(crate) fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&Peer>) -> bool {
+    let shown = peer.and_then(|peer| peer.shown.first());
+    pinned.is_empty() || shown.is_some_and(|shown| pinned.contains(&shown.key))
+}
+
 impl Endpoint {
     /// Reads the files of `tls`. Connections between servers always ask for a certificate.
     fn new(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
@@ -381,9 +388,7 @@ impl Endpoint {
 
     /// Whether `peer` has one of the certificates that are pinned, if any are.
     pub(crate) fn accepts(&self, peer: Option<&Peer>) -> bool {
-        let pinned = &self.options.pinned;
-        let shown = peer.and_then(|peer| peer.shown.first());
-        pinned.is_empty() || shown.is_some_and(|shown| pinned.contains(&shown.key))
+        passes_pins(&self.options.pinned, peer)
     }
 
     /// Certificates of all authorities that are accepted.

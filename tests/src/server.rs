@@ -75,6 +75,8 @@ impl Server {
     /// # Errors
     /// As [`Server::start`].
     pub async fn launch(options: Options) -> Outcome<Self> {
+        // The workspace enables two providers, so rustls cannot choose one for async-nats. Only the first call counts.
+        drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
         let executable = options.executable.clone().map_or_else(server_binary, Ok)?;
         let dir = TempDir::with_prefix("natterjack-tests-")?;
         let child = spawn(&executable, &options, dir.path())?;

@@ -84,7 +84,7 @@ fn dns(name: &str) -> [GeneralSubtree; 1] {
 }
 
 fn verifier(trusted: &[&Certificate]) -> Verifier {
-    let mut verifier = Verifier::new(&rustls::crypto::ring::default_provider());
+    let mut verifier = Verifier::new(&rustls::crypto::aws_lc_rs::default_provider());
     for certificate in trusted {
         verifier.trust(certificate.der.clone()).unwrap();
     }

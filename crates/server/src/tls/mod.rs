@@ -19,7 +19,7 @@ use natterjack_config::operator::Resolver;
 use natterjack_config::{Encryption, Settings, Tls, WebSocket};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -262,7 +262,7 @@ impl ResolvesClientCert for Certificates {
 
 /// The wanted part of rustls's abilities. 128-bit AES comes first, as in Go: it is the fastest.
 fn provider(tls: &Tls) -> CryptoProvider {
-    let mut provider = ring::default_provider();
+    let mut provider = aws_lc_rs::default_provider();
     let name = |suite: &rustls::SupportedCipherSuite| suite.suite().as_str().unwrap_or_default();
     if !tls.cipher_suites.is_empty() {
         let is_wanted = |suite: &rustls::SupportedCipherSuite| {

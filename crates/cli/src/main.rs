@@ -40,6 +40,7 @@ mod schema;
 mod server;
 mod service;
 mod session;
+mod step_down;
 mod stream;
 mod subscribe;
 mod template;

@@ -514,10 +514,10 @@ async fn unpin(session: &Session) -> anyhow::Result<()> {
 
 async fn step_down(session: &Session) -> anyhow::Result<()> {
     let (stream, consumer) = both(session).await?;
-    let preferred = session.args.filled("preferred");
-    let body = preferred.map_or(Value::Null, |name| json!({"placement": {"preferred": name}}));
-    session
-        .api(&format!("CONSUMER.LEADER.STEPDOWN.{stream}.{consumer}"), &body)
-        .await?;
-    print(session, info(session, &stream, &consumer).await?, false)
+    let name = format!("{}.{}", token(&stream)?, token(&consumer)?);
+    print(
+        session,
+        crate::step_down::run(session, "CONSUMER", &name).await?,
+        false,
+    )
 }

@@ -3,14 +3,13 @@
 use anyhow::bail;
 use serde_json::{Value, json};
 
-use super::{chosen, print};
+use super::{chosen, print, token};
 use crate::balance::{self, Group};
-use crate::graph;
 use crate::session::Session;
 use crate::view::say;
+use crate::{graph, step_down};
 
 pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
-    let args = &session.args;
     if path == "stream cluster balance" {
         let streams = super::report::found(session).await?;
         let groups = streams
@@ -21,13 +20,8 @@ pub(super) async fn run(session: &Session, path: &str) -> anyhow::Result<()> {
     let stream = chosen(session).await?;
     match path {
         "stream cluster step-down" => {
-            let body = args
-                .filled("preferred")
-                .map_or(Value::Null, |name| json!({"placement": {"preferred": name}}));
-            session
-                .api(&format!("STREAM.LEADER.STEPDOWN.{stream}"), &body)
-                .await?;
-            print(session, super::info(session, &stream).await?, false)
+            let info = step_down::run(session, "STREAM", token(&stream)?).await?;
+            print(session, info, false)
         }
         "stream cluster peer-remove" => {
             let peer = session.need("peer", "Replica to remove")?;

@@ -28,6 +28,19 @@ async fn connect(server: &Server, user: &str) -> Outcome<Client> {
 }
 
 #[test]
+fn an_accounts_storage_limit_may_exceed_one_server() -> Outcome {
+    run_within(LIMIT, async {
+        let limits = "jetstream { max_file: 900TB, max_mem: 800TB }";
+        let servers = cluster(3, &accounts("").replace("jetstream: enabled", limits)).await?;
+        led(&servers[0]).await?;
+        let info = api(&connect(&servers[0], "a").await?, "INFO", "").await?;
+        assert_eq!(info["limits"]["max_storage"], 900_u64 << 40);
+        assert_eq!(info["limits"]["max_memory"], 800_u64 << 40);
+        Ok(())
+    })
+}
+
+#[test]
 fn connections_on_other_servers_count_until_their_server_is_lost() -> Outcome {
     run_within(LIMIT, async {
         let limited = accounts("B { users: [{user: b, password: p}], limits { max_connections: 2 } }");

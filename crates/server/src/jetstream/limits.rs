@@ -108,11 +108,15 @@ fn not_enough(error: &ApiError) -> String {
 }
 
 impl JetStream {
-    /// Checks that the server has the resources reserved for accounts.
+    /// Checks that the server has the resources reserved for accounts. In a cluster an account's limits apply to all servers
+    /// together, and more may join, so any limit is accepted.
     ///
     /// # Errors
     /// 10028 or 10047.
     fn check_promised(&self, promised: Promised) -> Result<(), ApiError> {
+        if self.is_clustered() {
+            return Ok(());
+        }
         if promised.memory > self.memory_max().into() {
             return Err(errors::MEMORY_RESOURCES_EXCEEDED);
         }

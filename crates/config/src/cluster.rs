@@ -199,6 +199,8 @@ pub struct Cluster {
     pub raft_host: String,
     /// Port for them; 0 is that of routes, -1 takes a free one.
     pub raft_port: i32,
+    /// Silence of a leader's server after which JetStream elects another leader, nanoseconds.
+    pub election_timeout_ns: u64,
     /// Servers to connect to.
     pub routes: Vec<RouteUrl>,
     /// User that other servers present.
@@ -243,6 +245,7 @@ impl Default for Cluster {
             port: 0,
             raft_host: String::new(),
             raft_port: 0,
+            election_timeout_ns: 1_000_000_000,
             routes: Vec::new(),
             user: None,
             password: None,

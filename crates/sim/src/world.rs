@@ -417,7 +417,9 @@ impl World {
             let Some(member) = self.member(me, group) else {
                 continue;
             };
-            if let Some(act) = elections.decide(now(), &member.status(), &heard, random(u64::MAX)) {
+            let act = elections.decide(now(), &member.status(), &heard, random(u64::MAX));
+            member.set_leader_alive_for(elections.leader_alive_for());
+            if let Some(act) = act {
                 member.act(act);
             }
         }

@@ -122,6 +122,9 @@ where
         if !sent.has_waited {
             self.was_prompt = sent.at.elapsed() < SPARE_WAIT;
         }
+        if answer.is_ok() && sent.prev != sent.last {
+            self.connection.record_answer_time(sent.at.elapsed());
+        }
         let told = answer.map(|answer| answer.into_stream_result(sent.prev, sent.last));
         let goes_on = matches!(&told, Ok(Ok(matching)) if *matching == sent.last);
         Some((told, goes_on.then_some(self)))
@@ -287,6 +290,7 @@ mod tests {
     use crate::member::reporter::Reporter;
     use crate::member::thrift::Thrift;
     use crate::member::types::RaftEntry;
+    use crate::member::voter::SharedVoting;
     use crate::member::wire::{Call, Reply, Request, Response};
 
     type Member = MemberTypes<TokioRuntime>;
@@ -352,23 +356,30 @@ mod tests {
         play_as(2, &Arc::default()).await
     }
 
-    /// Plays member `to` of a group of three, whose leader's connections share `thrift`.
-    async fn play_as(to: ServerId, thrift: &Arc<Thrift>) -> Played {
+    /// Network of the leader of a group of three.
+    fn network(heard: Sender<(u64, Way)>, replies: Receiver<Reply>, thrift: &Arc<Thrift>) -> Network<Remote> {
         let mark = Mark {
             members: Members::voting([1, 2, 3]),
             ..Mark::default()
         };
-        let ((requests, mut queue), (heard_by, heard)) = (channel(8), channel(8));
-        let ((replies, given), (tell, told)) = (channel(8), channel(8));
-        let mut network = Network {
+        Network {
             transport: Remote {
-                heard: heard_by,
-                replies: Arc::new(Mutex::new(given)),
+                heard,
+                replies: Arc::new(Mutex::new(replies)),
             },
             everywhere: Arc::default(),
             thrift: Arc::clone(thrift),
             reporter: Arc::new(Reporter::new(1, None, mark, Box::new(drop))),
-        };
+            voting: SharedVoting::new::<TokioRuntime>(1, None),
+            conflicts: std::collections::BTreeMap::new(),
+        }
+    }
+
+    /// Plays member `to` of a group of three, whose leader's connections share `thrift`.
+    async fn play_as(to: ServerId, thrift: &Arc<Thrift>) -> Played {
+        let ((requests, mut queue), (heard_by, heard)) = (channel(8), channel(8));
+        let ((replies, given), (tell, told)) = (channel(8), channel(8));
+        let mut network = network(heard_by, given, thrift);
         let connection = RaftNetworkFactory::<Member>::new_client(&mut network, to, &()).await;
         let requests_of_raft = stream::poll_fn(move |context| queue.poll_recv(context));
         tokio::spawn(async move {
@@ -405,6 +416,25 @@ mod tests {
         // With nothing to go with, they go alone.
         played.requests.try_send(request(3, 3, 1)).unwrap();
         assert_eq!(played.heard.recv().await, Some((3, Way::Quick)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_acknowledgement_from_before_a_conflict_does_not_count() {
+        let ((heard_by, _heard), (replies, given)) = (channel(8), channel(8));
+        let mut network = network(heard_by, given, &Arc::default());
+        let mut append = async || {
+            let connection = RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
+            let body = connection.encode(&request(0, 1, 1));
+            connection.append::<TokioRuntime>(body, Way::Quick).boxed()
+        };
+        let (mut heartbeat, mut stale, later) = (append().await, append().await, append().await);
+        assert!((&mut heartbeat).now_or_never().is_none() && (&mut stale).now_or_never().is_none());
+        for reply in [Reply::Conflict(true), Reply::Whole(true), Reply::Whole(true)] {
+            replies.try_send(reply).unwrap();
+        }
+        assert!(heartbeat.await.is_ok());
+        assert!(stale.await.is_err());
+        assert!(later.await.is_ok());
     }
 
     /// Entry `index` with `count` messages.

@@ -14,7 +14,7 @@ use super::{LEASE_MS, Member, Members, ServerId};
 const CATCH_UP: Duration = Duration::from_secs(2);
 /// Most entries that a member may lack to become leader.
 const NEAR: u64 = 10_000;
-/// Time for that member to get all entries, and to become leader.
+/// Time for that member to get all entries, and to become leader, beyond the measured time of its answers.
 const HAND_OVER: Duration = Duration::from_millis(LEASE_MS);
 
 /// Reason why the members of a group could not be changed.
@@ -84,7 +84,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             let new = voters.iter().filter(|id| !had.is_voter(**id));
             new.filter(|id| matched(id) < last).copied().collect()
         };
-        let wait = self.raft.wait(Some(CATCH_UP));
+        let wait = self.raft.wait(Some(CATCH_UP + self.answer_delay()));
         let _late = wait
             .metrics(|metrics| behind(metrics).is_empty(), "new voters")
             .await;
@@ -120,6 +120,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     }
 
     async fn transfer_held(&self, to: ServerId) -> Result<(), ChangeError> {
+        let limit = HAND_OVER + self.answer_delay();
         let mut metrics = self.raft.metrics();
         let has_all = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&to));
@@ -132,7 +133,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 }
             }
         };
-        let in_time = Rt::timeout(HAND_OVER, caught_up).await;
+        let in_time = Rt::timeout(limit, caught_up).await;
         in_time.map_err(|_| ChangeError::Behind(to))?;
         let term = self.status().term;
         let transfer = self.raft.trigger().transfer_leader(to).await;
@@ -140,7 +141,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let is_over = |metrics: &RaftMetrics<MemberTypes<Rt>>| !metrics.state.is_leader();
         let over = self
             .raft
-            .wait(Some(HAND_OVER))
+            .wait(Some(limit))
             .metrics(is_over, "another leader")
             .await;
         if over.is_err() {

@@ -8,12 +8,11 @@ use natterjack_store::LogIndex;
 
 use super::Status;
 use super::body::ServerId;
-use super::settings::LEASE_MS;
+use super::settings::LEASE;
 
-const LEASE: Duration = Duration::from_millis(LEASE_MS);
 /// Heartbeat interval of leaders.
 const BEAT: Duration = Duration::from_millis(250);
-/// Silence after which a server counts as lost, and a leader whose server does not name the group.
+/// Default silence after which a server counts as lost, and a leader whose server does not name the group.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Time without changes after which a group is quiet: all members know its last commit by then.
 const LINGER: Duration = Duration::from_secs(1);
@@ -108,6 +107,10 @@ pub struct Elections {
     term: u64,
     /// First elections under way on this server.
     campaigns: usize,
+    /// Silence after which a server counts as lost.
+    timeout: Duration,
+    /// Time from the last decision for which the leader counts as alive.
+    leader_alive_for: Duration,
 }
 
 impl Elections {
@@ -135,7 +138,28 @@ impl Elections {
             tries: 0,
             term: 0,
             campaigns: 0,
+            timeout: SILENCE,
+            leader_alive_for: Duration::ZERO,
         }
+    }
+
+    /// Sets the silence after which a server counts as lost. Less than the default of a second counts as a second.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout.max(SILENCE);
+        self
+    }
+
+    /// Time from the last decision for which the leader counts as alive, for
+    /// [`Member::set_leader_alive_for`](super::Member::set_leader_alive_for).
+    #[must_use]
+    pub const fn leader_alive_for(&self) -> Duration {
+        self.leader_alive_for
+    }
+
+    /// Longest pause of this server during which the others cannot have counted it as lost.
+    fn pause_max(&self) -> Duration {
+        self.timeout.saturating_sub(SILENCE) + LEASE
     }
 
     /// Whether [`Self::decide`] must run about every 50 ms. Otherwise four times a second suffice while all servers
@@ -155,7 +179,10 @@ impl Elections {
     /// Notes that the server runs at `now`, in a round that leaves this member out. Several slow rounds would otherwise
     /// count as one suspension.
     pub fn pass(&mut self, now: Duration) {
-        if self.asked.is_some_and(|asked| now.saturating_sub(asked) <= LEASE) {
+        if self
+            .asked
+            .is_some_and(|asked| now.saturating_sub(asked) <= self.pause_max())
+        {
             self.asked = Some(now);
         }
     }
@@ -181,6 +208,7 @@ impl Elections {
     ) -> Option<Act> {
         let asked = self.asked.replace(now).unwrap_or(now);
         let is_new_term = std::mem::replace(&mut self.term, status.term) != status.term;
+        self.leader_alive_for = Duration::ZERO;
         if status.serves && !status.leads {
             // A removed server may not learn that the others continued.
             return Some(Act::StepDown);
@@ -192,8 +220,11 @@ impl Elections {
         if status.leads {
             (self.due, self.tries) = (None, 0);
             // A server that was suspended missed the others' elections.
-            let was_stopped = now.saturating_sub(asked) > LEASE;
+            let was_stopped = now.saturating_sub(asked) > self.pause_max();
             let is_cut_off = was_stopped || !self.hears_quorum(now, status, servers);
+            if !is_cut_off {
+                self.leader_alive_for = LEASE;
+            }
             let runs = servers
                 .values()
                 .fold(0, |sum: u64, heard| sum.wrapping_add(heard.incarnation));
@@ -289,7 +320,7 @@ impl Elections {
     fn hears_quorum(&self, now: Duration, status: &Status, servers: &BTreeMap<ServerId, Heard>) -> bool {
         status.members.has_quorum(|id| {
             let heard = servers.get(&id);
-            id == self.me || heard.is_some_and(|h| !h.refuses && now.saturating_sub(h.at) <= SILENCE)
+            id == self.me || heard.is_some_and(|h| !h.refuses && now.saturating_sub(h.at) <= self.timeout)
         })
     }
 
@@ -297,12 +328,12 @@ impl Elections {
     fn is_lost(&mut self, now: Duration, status: &Status, servers: &BTreeMap<ServerId, Heard>) -> bool {
         let Some(leader) = status.leader.filter(|leader| *leader != self.me) else {
             // A leader sends entries to a new member as soon as it notices it.
-            let is_there = |h: &Heard| h.leads && !h.refuses && now.saturating_sub(h.at) <= SILENCE;
+            let is_there = |h: &Heard| h.leads && !h.refuses && now.saturating_sub(h.at) <= self.timeout;
             let claimed = servers.values().any(is_there);
             self.claimed = claimed.then(|| self.claimed.unwrap_or(now));
             return self
                 .claimed
-                .is_none_or(|since| now.saturating_sub(since) > SILENCE);
+                .is_none_or(|since| now.saturating_sub(since) > self.timeout);
         };
         self.claimed = None;
         let heard = servers.get(&leader).copied().unwrap_or_default();
@@ -325,9 +356,14 @@ impl Elections {
         self.followed = Some(followed);
         let denied = followed
             .denied
-            .is_some_and(|since| now.saturating_sub(since) > SILENCE);
-        let is_silent = now.saturating_sub(heard.at) > SILENCE;
-        heard.refuses || followed.incarnation != heard.incarnation || denied || is_silent
+            .is_some_and(|since| now.saturating_sub(since) > self.timeout);
+        let silence = now.saturating_sub(heard.at);
+        let has_ended = heard.refuses || followed.incarnation != heard.incarnation;
+        if heard.leads && !has_ended {
+            // Ends early, since another member may have missed the last heartbeat and campaigns that much sooner.
+            self.leader_alive_for = self.timeout.saturating_sub(silence + BEAT);
+        }
+        has_ended || denied || silence > self.timeout
     }
 
     /// Position among the voters that may replace the lost leader.
@@ -516,6 +552,14 @@ mod tests {
         assert_eq!(first(2, 0), Some(ms(1050)));
         assert_eq!(first(3, 0), Some(ms(1200)));
         assert_eq!(first(3, 1), Some(ms(1050)), "another group has another first");
+    }
+
+    #[test]
+    fn a_longer_timeout_puts_the_election_off() {
+        let mut elections = Elections::new(2, 0).with_timeout(ms(3000));
+        let mut rounds = (0..100).map(|n| ms(n * 50));
+        let first = rounds.find(|now| elections.decide(*now, &following(1), &heard(ms(0)), 0).is_some());
+        assert_eq!(first, Some(ms(3050)));
     }
 
     #[test]

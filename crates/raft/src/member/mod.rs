@@ -24,6 +24,8 @@ mod stand_in;
 mod storage;
 mod thrift;
 mod types;
+mod voter;
+mod voting;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +62,7 @@ use reporter::Reporter;
 use storage::RaftLog;
 use thrift::Thrift;
 use types::MemberTypes;
+use voter::{SharedVoting, Voter};
 use wire::{Call, Here, Reply, Request, Response};
 
 /// Longest time until openraft knows of a checkpoint.
@@ -130,10 +133,14 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     /// Term of a leadership transfer that the other member did not accept.
     handed: AtomicU64,
     doubt: Arc<Doubt<Rt>>,
+    voter: Arc<Voter<Rt>>,
     /// Whether a leader has sent anything since this member started.
     has_heard: AtomicBool,
     /// Last entry that a leader has called committed since then.
     leader_commit: AtomicU64,
+    /// Entry that it must apply to have caught up; `u64::MAX` until a leader has named it.
+    catch_up_to: AtomicU64,
+    has_restarted: bool,
 }
 
 impl<Rt: AsyncRuntime> fmt::Debug for Member<Rt> {
@@ -179,7 +186,11 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         align(storage.as_ref(), mark.at)?;
         let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));
         let machine = Machine::new(Arc::clone(&reporter), mark);
+        let has_restarted = reporter.vote().is_some();
+        let voting = SharedVoting::new::<Rt>(me, reporter.vote());
         let log = RaftLog {
+            me,
+            voting: Arc::clone(&voting),
             storage: Arc::clone(&storage),
             reporter: Arc::clone(&reporter),
         };
@@ -192,6 +203,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         });
         let network = Network {
             transport,
+            voting: Arc::clone(&voting),
+            conflicts: BTreeMap::new(),
             everywhere: Arc::clone(&everywhere),
             thrift: Arc::clone(&thrift),
             reporter: Arc::clone(&reporter),
@@ -199,9 +212,13 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
             .await
             .map_err(|error| io::Error::other(error.to_string()))?;
+        let doubt = Doubt::new(me, servers, raft.clone(), Arc::clone(&reporter), storage, call);
+        let member = Arc::clone(&doubt);
         Ok(Self {
             me,
-            doubt: Doubt::new(me, servers, raft.clone(), Arc::clone(&reporter), storage, call),
+            doubt,
+            has_restarted,
+            voter: Arc::new(Voter { member, voting }),
             proposer: Proposer::new(raft.clone(), Arc::clone(&reporter)),
             raft,
             machine,
@@ -213,6 +230,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             handed: AtomicU64::new(0),
             has_heard: AtomicBool::new(false),
             leader_commit: AtomicU64::new(0),
+            catch_up_to: AtomicU64::new(u64::MAX),
         })
     }
 
@@ -247,12 +265,19 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// state then has every acknowledged entry.
     #[must_use]
     pub fn has_lease(&self, term: u64) -> bool {
-        self.proposer.has_lease(term) && self.handed.load(Ordering::Relaxed) != term
+        self.had_lease(term, Duration::ZERO)
+    }
+
+    /// Whether this member leads in `term`, and no other can have been elected until `ago`. A read that arrived then may
+    /// be answered. Over slow links a lease has always ended by the time that its answers arrive.
+    #[must_use]
+    pub fn had_lease(&self, term: u64, ago: Duration) -> bool {
+        self.proposer.had_lease(term, ago) && self.handed.load(Ordering::Relaxed) != term
     }
 
     /// Asks a quorum to renew [the lease](Self::has_lease), and waits for that for about half a second at most.
     pub async fn renew_lease(&self) {
-        self.proposer.rouse().await;
+        self.proposer.renew_read_lease().await;
     }
 
     /// Notes that the driver has applied all entries up to `at`.
@@ -324,7 +349,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 send(self.raft.trigger().heartbeat());
             }
             Act::Elect { .. } if !self.doubt.permits(self.doubt.storage.extent().last) => {}
-            Act::Elect { pre } => send(self.raft.trigger().elect(pre)),
+            Act::Elect { pre } => self.voter.campaign(self.status().members, pre),
             Act::StepDown => self.reporter.step_down(),
             Act::LeadAgain { term } => self.proposer.propose(Proposal {
                 term,
@@ -332,6 +357,37 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 flight: None,
             }),
         }
+    }
+
+    /// Refuses pre-votes for the time that [`Elections::leader_alive_for`] returns, so that a member which alone has lost
+    /// the leader cannot depose it.
+    pub fn set_leader_alive_for(&self, time: Duration) {
+        let voting = &self.voter.voting;
+        voting
+            .lock()
+            .set_leader_alive_until(voting.now().saturating_add(time));
+    }
+
+    /// Time to add to a wait for a commit: twice what the other members recently took to store entries, at most 10 s.
+    #[must_use]
+    pub fn answer_delay(&self) -> Duration {
+        self.voter.voting.lock().answer_delay()
+    }
+
+    /// Whether this member started with a stored vote, and so has taken part in its group before.
+    #[must_use]
+    pub const fn has_restarted(&self) -> bool {
+        self.has_restarted
+    }
+
+    /// Whether the driver has led, or has applied what was committed when this member first heard of a leader. Later
+    /// entries do not count, or a busy group would never catch up.
+    #[must_use]
+    pub fn has_caught_up(&self) -> bool {
+        if self.reporter.leads().is_some() {
+            self.catch_up_to.store(0, Ordering::Relaxed);
+        }
+        self.reporter.last_applied().0 >= self.catch_up_to.load(Ordering::Relaxed)
     }
 
     /// Whether this member may not know the end or the commit of the log. The leader of a quiet group is silent, and
@@ -381,9 +437,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 let commit = request.leader_commit.map_or(0, |id| id.index.saturating_add(1));
                 self.leader_commit
                     .fetch_max(commit.max(committed), Ordering::Relaxed);
-                let answer = self.raft.append_entries(request).await;
-                self.has_heard.store(answer.is_ok(), Ordering::Relaxed);
-                Reply::appended(answer.map_err(|e| ended(&e))?)
+                if let Some(commit) = self.leader_commit() {
+                    self.catch_up_to.fetch_min(commit.0, Ordering::Relaxed);
+                }
+                let reply = self.voter.append(request).await;
+                self.has_heard.store(reply.is_ok(), Ordering::Relaxed);
+                reply?
             }
             Call::Ask(ask) if !self.doubt.permits(ask.last()) => {
                 Reply::refused(self.reporter.vote(), self.doubt.storage.extent().last)
@@ -397,14 +456,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 let last = self.doubt.storage.extent().last;
                 Reply::Here(Here::new(self.reporter.leads().is_some(), last))
             }
-            Call::Ask(ask) => {
-                let answer = if ask.pre {
-                    self.raft.pre_vote(ask.into_raft()?).await
-                } else {
-                    self.raft.vote(ask.into_raft()?).await
-                };
-                Reply::voted(&answer.map_err(|e| ended(&e))?)
-            }
+            Call::Ask(ask) if ask.pre => self.voter.pre_vote(&ask.into_raft()?),
+            Call::Ask(ask) => self.voter.vote(ask.into_raft()?).await?,
             Call::Hand(hand) => {
                 let answer = self.raft.handle_transfer_leader(hand.into_raft()?).await;
                 Reply::Handed(answer.map_err(|e| ended(&e))?.is_ok())

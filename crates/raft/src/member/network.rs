@@ -1,10 +1,12 @@
 //! Sends requests to other members, as bytes. Knows no sockets.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
@@ -23,6 +25,7 @@ use super::body::ServerId;
 use super::reporter::Reporter;
 use super::thrift::{Thrift, Turn};
 use super::types::{MemberTypes, RaftLogId, RaftSnapshot, RaftVote};
+use super::voter::SharedVoting;
 use super::wire::{Append, Ask, Call, Hand, Lacks, Reply, Request, Response};
 
 /// Carries requests of one group to its other members.
@@ -69,6 +72,9 @@ pub(super) struct Network<T> {
     pub(super) thrift: Arc<Thrift>,
     /// Knows the last committed entry, which followers get too.
     pub(super) reporter: Arc<Reporter>,
+    pub(super) voting: Arc<SharedVoting>,
+    /// Number of conflicts that each member has reported, on any of its connections.
+    pub(super) conflicts: BTreeMap<ServerId, Arc<AtomicU64>>,
 }
 
 /// Connection to one member.
@@ -79,6 +85,8 @@ pub(super) struct Connection<T> {
     everywhere: Arc<AtomicU64>,
     thrift: Arc<Thrift>,
     reporter: Arc<Reporter>,
+    voting: Arc<SharedVoting>,
+    conflicts: Arc<AtomicU64>,
 }
 
 impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Network<T> {
@@ -91,6 +99,8 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             everywhere: Arc::clone(&self.everywhere),
             thrift: Arc::clone(&self.thrift),
             reporter: Arc::clone(&self.reporter),
+            voting: Arc::clone(&self.voting),
+            conflicts: Arc::clone(self.conflicts.entry(to).or_default()),
         }
     }
 }
@@ -127,6 +137,11 @@ impl<T: Transport> Connection<T> {
         })
     }
 
+    /// Notes how long the member took to store entries.
+    pub(super) fn record_answer_time(&self, time: Duration) {
+        self.voting.lock().record_answer_time(time);
+    }
+
     /// A request of openraft as it is sent.
     pub(super) fn encode<Rt: AsyncRuntime>(&self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Bytes {
         let committed = self.reporter.last_committed().map_or(0, |at| at.0);
@@ -135,14 +150,31 @@ impl<T: Transport> Connection<T> {
         Request { call }.encode_to_vec().into()
     }
 
-    /// Sends an encoded request for entries.
+    /// Sends an encoded request for entries. An acknowledgement that a conflict has overtaken fails: the member may have
+    /// lost its log in between, and openraft would count it towards a quorum.
     pub(super) fn append<Rt: AsyncRuntime>(
         &self,
         request: Bytes,
         way: Way,
     ) -> impl Future<Output = io::Result<AppendEntriesResponse<MemberTypes<Rt>>>> + Send + use<Rt, T> {
         let connection = self.clone();
-        async move { connection.send(request, way).await?.into_appended() }
+        async move {
+            let conflicts = &connection.conflicts;
+            let conflicts_before = conflicts.load(Ordering::Relaxed);
+            let reply = connection.send(request, way).await?;
+            match reply {
+                Reply::Conflict(_) => {
+                    conflicts.fetch_add(1, Ordering::Relaxed);
+                }
+                Reply::Whole(_) | Reply::Matching(_)
+                    if conflicts.load(Ordering::Relaxed) != conflicts_before =>
+                {
+                    return Err(io::Error::other("the member has reported a conflict since"));
+                }
+                _ => {}
+            }
+            reply.into_appended()
+        }
     }
 }
 
@@ -181,15 +213,6 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
         _option: RPCOption,
     ) -> Result<VoteResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
         let reply = self.ask(Call::Ask(Ask::of(&request, false))).await;
-        reply.and_then(Reply::into_voted).map_err(|e| away(&e))
-    }
-
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<MemberTypes<Rt>>,
-        _option: RPCOption,
-    ) -> Result<VoteResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
-        let reply = self.ask(Call::Ask(Ask::of(&request, true))).await;
         reply.and_then(Reply::into_voted).map_err(|e| away(&e))
     }
 

@@ -1,5 +1,5 @@
 //! Passes proposals to openraft, which refuses them if no quorum has answered the leader for a while. So proposals to a
-//! quiet group wait for such an answer.
+//! group that was quiet for long wait for such an answer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,20 @@ use parking_lot::Mutex;
 use super::body::Body;
 use super::machine::Machine;
 use super::reporter::{Flight, Refusal, Reporter};
-use super::settings::LEASE_MS;
+use super::settings::{ANSWER_TIMEOUT_MS, LEASE_MS};
 use super::types::{Answer, LeaderTerm, MemberTypes};
 
-/// Time for which a quorum's answer is used: less than the lease, which might end before the proposal arrives.
-const FRESH: Duration = Duration::from_millis(LEASE_MS * 2 / 3);
+/// Time after a request that a quorum has answered for which the leader may read: less than the lease, since clocks drift
+/// and openraft may date a request too late.
+const READ_LEASE: Duration = Duration::from_millis(LEASE_MS * 2 / 3);
+/// The same for proposals: less than openraft's limit, which might be reached before the proposal arrives.
+const WRITE_LEASE: Duration = Duration::from_millis(ANSWER_TIMEOUT_MS * 2 / 3);
 /// Delay before a leader without an answer asks again.
 const AGAIN: Duration = Duration::from_millis(100);
+/// Attempts of one renewal of the read lease.
+const READ_TRIES: usize = 6;
 /// Attempts after which openraft gets the proposals, and refuses them.
-const TRIES: usize = 6;
+const WRITE_TRIES: usize = 40;
 
 /// A proposed entry.
 pub(super) struct Proposal {
@@ -51,10 +56,10 @@ const fn refusal<Rt: AsyncRuntime>(error: &ClientWriteError<MemberTypes<Rt>>) ->
     }
 }
 
-/// Whether a quorum has answered a leader recently, or it needs no other member.
-fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>) -> bool {
+/// Whether a quorum has answered a request that a leader sent `within` this time, or it needs no other member.
+fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>, within: Duration) -> bool {
     let answered = metrics.last_quorum_acked.as_ref();
-    answered.is_some_and(|at| at.elapsed() < FRESH)
+    answered.is_some_and(|at| at.elapsed() < within)
         || metrics.membership_config.membership().voter_ids().count() == 1
 }
 
@@ -80,7 +85,7 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
             held.push(proposal);
             return;
         }
-        if self.is_heard() {
+        if self.is_heard(WRITE_LEASE) {
             self.write(proposal);
             return;
         }
@@ -105,42 +110,45 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         }
     }
 
-    /// Whether openraft accepts proposals, or refuses them for good.
-    fn is_heard(&self) -> bool {
+    /// Whether the member [is fresh](is_fresh), or does not lead and needs no answer.
+    fn is_heard(&self, within: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        !metrics.state.is_leader() || is_fresh(&metrics)
+        !metrics.state.is_leader() || is_fresh(&metrics, within)
     }
 
-    /// Whether the member leads in `term` with a recent answer of a quorum. A transfer of the leadership holds proposals, and
-    /// ends the lease early.
-    pub(super) fn has_lease(&self, term: u64) -> bool {
+    /// Whether the member leads in `term`, and no other can have been elected until `ago`. A transfer of the leadership
+    /// holds proposals, and ends the lease early.
+    pub(super) fn had_lease(&self, term: u64, ago: Duration) -> bool {
         let is_held = self.held.lock().is_some();
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        !is_held && metrics.state.is_leader() && metrics.current_term == term && is_fresh(&metrics)
+        let leads = metrics.state.is_leader() && metrics.current_term == term;
+        !is_held && leads && is_fresh(&metrics, READ_LEASE.saturating_add(ago))
     }
 
-    /// Waits for a quorum's answer; `false` when the core has ended, and none will come.
-    async fn hear(&self) -> bool {
+    /// Sends up to `tries` heartbeats, until a quorum has answered a request from `within` before this call, or later.
+    async fn await_quorum(&self, within: Duration, tries: usize) {
+        let start = Rt::Instant::now();
+        let is_heard = || self.is_heard(within + start.elapsed());
         let mut metrics = self.raft.metrics();
-        while !self.is_heard() {
-            if metrics.changed().await.is_err() {
-                return false;
+        for _ in 0..tries {
+            if is_heard() {
+                break;
             }
+            send(self.raft.trigger().heartbeat());
+            let heard = async { while !is_heard() && metrics.changed().await.is_ok() {} };
+            let _late = Rt::timeout(AGAIN, heard).await;
         }
-        true
+    }
+
+    pub(super) async fn renew_read_lease(&self) {
+        self.await_quorum(READ_LEASE, READ_TRIES).await;
     }
 
     /// Requests an answer of the others, without which openraft accepts no proposal.
     pub(super) async fn rouse(&self) {
-        for _ in 0..TRIES {
-            if self.is_heard() {
-                break;
-            }
-            send(self.raft.trigger().heartbeat());
-            let _late = Rt::timeout(AGAIN, self.hear()).await;
-        }
+        self.await_quorum(WRITE_LEASE, WRITE_TRIES).await;
     }
 
     /// Passes on waiting proposals once a quorum has answered.

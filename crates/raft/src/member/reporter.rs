@@ -249,6 +249,11 @@ impl Reporter {
         last.or(state.mark.at).map(|at| at.index)
     }
 
+    /// Last entry that the driver has applied, or 0.
+    pub(super) fn last_applied(&self) -> LogIndex {
+        self.state.lock().mark.at.map_or(LogIndex(0), |at| at.index)
+    }
+
     pub(super) fn leads(&self) -> Option<u64> {
         self.state.lock().leads
     }

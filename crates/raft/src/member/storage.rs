@@ -11,9 +11,10 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{AsyncRuntime, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
-use super::body::{Body, Position, Vote};
+use super::body::{Body, Position, ServerId, Vote};
 use super::reporter::Reporter;
 use super::types::{MemberTypes, RaftEntry, RaftLogId, RaftVote};
+use super::voter::SharedVoting;
 
 /// Approximate size of entries sent to other members at once, bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -98,6 +99,8 @@ async fn durably(write: impl FnOnce(Done)) -> io::Result<()> {
 pub(super) struct RaftLog {
     pub(super) storage: Arc<dyn LogStorage>,
     pub(super) reporter: Arc<Reporter>,
+    pub(super) voting: Arc<SharedVoting>,
+    pub(super) me: ServerId,
 }
 
 impl RaftLog {
@@ -155,8 +158,13 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         let vote = Vote::of(*vote);
+        self.voting.lock().begin_sync(self.voting.now());
         self.reporter.voted(vote);
-        durably(|done| self.storage.vote(vote, done)).await
+        let synced = durably(|done| self.storage.vote(vote, done)).await;
+        // The winner's election lasts until the others have heard of it.
+        let is_election = vote.term > 0 && (!vote.committed || vote.server == self.me);
+        self.voting.lock().end_sync(self.voting.now(), is_election);
+        synced
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<MemberTypes<Rt>>) -> Result<(), io::Error>

@@ -390,6 +390,12 @@ impl Append {
     }
 
     pub(super) fn into_raft<Rt: AsyncRuntime>(self) -> io::Result<AppendEntriesRequest<MemberTypes<Rt>>> {
+        // A leader that purges its log while it reads may skip entries, and openraft would store the rest at wrong indexes.
+        let prev = self.prev.as_ref().map_or(0, |prev| prev.index);
+        let mut offsets = (1..).zip(&self.entries);
+        if offsets.any(|(offset, entry)| prev.checked_add(offset) != Some(entry.index)) {
+            return Err(invalid("the entries have a gap"));
+        }
         let entry = |entry: Entry| {
             let id = LogId {
                 term: entry.term,

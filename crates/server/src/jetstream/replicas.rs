@@ -88,6 +88,21 @@ impl Stream {
         taking.or_else(|| self.member()?.lacks())
     }
 
+    /// What has not caught up with its leader since its start, for `/healthz`: this replica, or one of its consumers.
+    pub(crate) fn catching_up(&self) -> Option<String> {
+        if self.member().is_some_and(|member| !member.has_caught_up()) {
+            return Some("stream catching up".to_owned());
+        }
+        // The member of a new consumer has missed nothing, and must not fail a probe while it elects its first leader.
+        let is_behind =
+            |member: &Arc<Member>| (member.has_restarted() || member.doubts()) && !member.has_caught_up();
+        let groups = self.groups.lock();
+        let group = groups
+            .iter()
+            .find(|group| group.member.as_ref().is_some_and(is_behind))?;
+        Some(format!("consumer '{}' catching up", group.consumer))
+    }
+
     /// Whether this replica may not vote, since its disk may have lost data.
     pub(super) fn doubts(&self) -> bool {
         self.member().is_some_and(|member| member.doubts())

@@ -146,6 +146,7 @@ struct Own {
     tags: Vec<String>,
     /// Host of the port that only JetStream peers connect to, as configured.
     host: String,
+    election_timeout: Duration,
 }
 
 /// The servers with JetStream of this one's cluster.
@@ -232,6 +233,7 @@ pub(crate) fn start(server: &Server) -> Result<(), String> {
         spans_clusters: server.gateways.get().is_some(),
         tags: server.options.tags.clone(),
         host: cluster.options.raft_host.clone(),
+        election_timeout: Duration::from_nanos(cluster.options.election_timeout_ns),
     };
     let peers = Peers::start(own, listener.transpose()?, Some(Arc::clone(cluster)));
     let _first = server.peers.set(peers);
@@ -439,7 +441,9 @@ impl Peers {
             group,
             campaigns_from: self.now() + delay,
             member,
-            course: Mutex::new(Course::new(Elections::new(self.me, group))),
+            course: Mutex::new(Course::new(
+                Elections::new(self.me, group).with_timeout(self.own.election_timeout),
+            )),
             room: Semaphore::new(GROUP_CALLS_MAX),
         });
         self.seats.lock().insert(group, Arc::clone(&seat));

@@ -93,6 +93,8 @@ fn round(peers: &Peers, is_turn: impl Fn(u64) -> bool) -> Vec<u64> {
             let ahead = if seat.group == URGENT { 0 } else { campaigns };
             course.elections.set_campaigns(ahead);
             let act = course.elections.decide(now, &status, &heard, rand::random());
+            seat.member
+                .set_leader_alive_for(course.elections.leader_alive_for());
             let may_campaign = now >= seat.campaigns_from || status.leader.is_some();
             let act = act.filter(|act| may_campaign || !matches!(act, Act::Elect { .. }));
             campaigns += usize::from(course.elections.is_campaigning());

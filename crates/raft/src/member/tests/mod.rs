@@ -4,6 +4,7 @@ mod disk;
 mod faults;
 mod reads;
 mod stores;
+mod timing;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

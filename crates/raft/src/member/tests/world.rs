@@ -327,7 +327,9 @@ impl<A: App> World<A> {
                 }
             }
             let random = random(u64::MAX);
-            if let Some(act) = elections.decide(now(), &member.status(), &heard, random) {
+            let act = elections.decide(now(), &member.status(), &heard, random);
+            member.set_leader_alive_for(elections.leader_alive_for());
+            if let Some(act) = act {
                 member.act(act);
             }
         }

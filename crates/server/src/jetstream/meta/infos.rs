@@ -334,7 +334,7 @@ impl MetaGroup {
         status.leader.is_some_and(is_there) && status.members.has_quorum(is_there)
     }
 
-    /// A stream that is placed here and is missing, or whose member has ended: its account, its name, and the reason.
+    /// A stream that is placed here and is missing, is catching up, or whose member has ended: its account, its name, and the reason.
     pub(crate) fn lacking(&self) -> Option<(String, String, String)> {
         let me = self.peers.me();
         self.read(|registry| {
@@ -347,7 +347,10 @@ impl MetaGroup {
                         Some(replica) if replica.stream.lack().is_some() => "stream catching up".to_owned(),
                         Some(replica) => match replica.stream.replicas() {
                             status if status.doubts => "stream catching up".to_owned(),
-                            status => format!("node write error: {}", status.failure?),
+                            Status {
+                                failure: Some(why), ..
+                            } => format!("node write error: {why}"),
+                            _ => replica.stream.catching_up()?,
                         },
                     };
                     Some((assigned.account.clone(), assigned.config.name.clone(), why))

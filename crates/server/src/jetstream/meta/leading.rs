@@ -35,7 +35,7 @@ impl MetaGroup {
     /// # Errors
     /// `void`, or 10008 when this server does not lead, or not for long.
     pub(crate) async fn commit(&self, entry: &Entry, void: ApiError) -> Result<u64, ApiError> {
-        match timeout(COMMIT, self.propose(entry)).await {
+        match timeout(COMMIT + self.member().answer_delay(), self.propose(entry)).await {
             Ok(Ok((index, Applied::Done))) => Ok(index),
             Ok(Ok((_, Applied::Void))) => Err(void),
             Ok(Err(_)) | Err(_) => Err(errors::CLUSTER_NOT_AVAIL),

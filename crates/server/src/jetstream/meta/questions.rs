@@ -315,7 +315,10 @@ impl MetaGroup {
                 clock::pause(AGAIN).await;
             }
         };
-        timeout(limit, asking).await.ok()
+        // A new group syncs and exchanges messages about eight times before its leader serves.
+        timeout(limit + self.member().answer_delay() * 4, asking)
+            .await
+            .ok()
     }
 
     /// Answers what other servers ask, for as long as JetStream runs.

@@ -1,8 +1,9 @@
 //! Keeps a replaced leader from answering STREAM.MSG.GET with old data. A leader that was suspended or cut off learns late of
-//! its successor, so it answers only while its member has a lease.
+//! its successor, so it answers only if its member had a lease when the read arrived, or later.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Log, StreamTask};
 use crate::clock;
@@ -10,40 +11,38 @@ use crate::jetstream::inbox::Call;
 
 /// Most reads that wait for a lease. Clients repeat further ones.
 const READS_MAX: usize = 10_000;
-/// Longest wait for a lease, nanoseconds: clients have given up by then.
-const WAIT_NS: u64 = 5_000_000_000;
+/// Longest wait for a lease: clients have given up by then.
+const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Delay between two attempts to renew a lease.
 const AGAIN: Duration = Duration::from_millis(10);
 
-/// Reads that wait for a lease, oldest first. An attempt to renew it is under way while there are any.
+/// Reads that wait for a lease with their times of arrival, oldest first. An attempt to renew it is under way while there are any.
 #[derive(Default)]
 pub(super) struct Unleased {
-    reads: Vec<Call>,
-    until_ns: u64,
+    reads: VecDeque<(Instant, Call)>,
 }
 
 impl StreamTask {
     /// Runs `read` once this server is sure to lead the stream, or never: the client then asks the next leader.
     pub(in crate::jetstream) fn read_as_leader(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
         if self.unleased.reads.is_empty() {
-            if self.has_lease() {
+            if self.had_lease(Duration::ZERO) {
                 return self.read(read);
             }
-            self.unleased.until_ns = clock::mono() + WAIT_NS;
             self.renew_lease(Duration::ZERO);
         }
         if self.unleased.reads.len() < READS_MAX {
-            self.unleased.reads.push(Box::new(read));
+            self.unleased.reads.push_back((Instant::now(), Box::new(read)));
         }
     }
 
-    fn has_lease(&self) -> bool {
+    fn had_lease(&self, ago: Duration) -> bool {
         match &self.log {
             Log::Solo(_) => true,
             Log::Member(part) => part
                 .replica
                 .leads()
-                .is_some_and(|term| part.member.has_lease(term)),
+                .is_some_and(|term| part.member.had_lease(term, ago)),
         }
     }
 
@@ -60,13 +59,13 @@ impl StreamTask {
     }
 
     fn after_renewal(&mut self) {
-        if self.has_lease() {
-            for read in std::mem::take(&mut self.unleased.reads) {
-                self.read(read);
-            }
-        } else if self.follows || clock::mono() > self.unleased.until_ns {
-            self.unleased = Unleased::default();
-        } else {
+        let mut reads = std::mem::take(&mut self.unleased.reads);
+        while let Some((_, read)) = reads.pop_front_if(|(at, _)| self.had_lease(at.elapsed())) {
+            self.read(read);
+        }
+        reads.retain(|(at, _)| at.elapsed() < WAIT_MAX);
+        if !self.follows && !reads.is_empty() {
+            self.unleased.reads = reads;
             self.renew_lease(AGAIN);
         }
     }

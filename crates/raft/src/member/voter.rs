@@ -1,0 +1,231 @@
+//! Carries out [`Voting`]: runs pre-votes, and stands between openraft and requests for votes and appends.
+//!
+//! A vote is queued for openraft under the lock that checked the lease. So an append either renews the lease first, or
+//! reaches openraft after the vote.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use natterjack_store::LogIndex;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::{AsyncRuntime, Instant as _};
+use parking_lot::{Mutex, MutexGuard};
+use prost::Message as _;
+
+use super::body::{Members, Position, ServerId, Vote};
+use super::doubt::Doubt;
+use super::proposer::send;
+use super::settings::LEASE;
+use super::types::MemberTypes;
+use super::voting::Voting;
+use super::wire::{Ask, Call, Reply, Request, Response};
+
+/// Time after which a heartbeat is answered without openraft, whose answer waits for all earlier appends to be synced.
+const HEARTBEAT_SYNC_WAIT: Duration = Duration::from_millis(20);
+
+/// [`Voting`] with its clock, shared by a member's log, network and voter.
+pub(super) struct SharedVoting {
+    state: Mutex<Voting>,
+    clock: Box<dyn Fn() -> Duration + Send + Sync>,
+}
+
+impl std::fmt::Debug for SharedVoting {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.state.fmt(f)
+    }
+}
+
+impl SharedVoting {
+    pub(super) fn new<Rt: AsyncRuntime>(me: ServerId, vote: Option<Vote>) -> Arc<Self> {
+        let start = Rt::Instant::now();
+        Arc::new(Self {
+            state: Mutex::new(Voting::new(me, vote, Duration::ZERO)),
+            clock: Box::new(move || start.elapsed()),
+        })
+    }
+
+    /// Time since the member started.
+    pub(super) fn now(&self) -> Duration {
+        (self.clock)()
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Voting> {
+        self.state.lock()
+    }
+}
+
+/// A member's part in elections.
+pub(super) struct Voter<Rt: AsyncRuntime> {
+    /// Has the member's handles: openraft, log and transport.
+    pub(super) member: Arc<Doubt<Rt>>,
+    pub(super) voting: Arc<SharedVoting>,
+}
+
+impl<Rt: AsyncRuntime> Voter<Rt> {
+    fn term(&self) -> u64 {
+        self.member.reporter.vote().map_or(0, |vote| vote.term)
+    }
+
+    fn last(&self) -> Option<Position> {
+        self.member.storage.extent().last
+    }
+
+    fn refusal(&self) -> Reply {
+        Reply::refused(self.member.reporter.vote(), self.last())
+    }
+
+    /// Whether this member leads, and a quorum has answered it within the lease.
+    fn leads_with_lease(&self) -> bool {
+        let metrics = self.member.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let answered = metrics.last_quorum_acked.as_ref();
+        metrics.state.is_leader() && answered.is_some_and(|at| at.elapsed() < LEASE)
+    }
+
+    /// Answers a leader's entries or heartbeat.
+    pub(super) async fn append(&self, request: AppendEntriesRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
+        let (leader, is_heartbeat) = (Vote::of(request.vote), request.entries.is_empty());
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let last = last.or(request.prev_log_id);
+        let last = last.map_or(LogIndex(0), |id| Position::of(id).index);
+        let is_current = leader.term >= self.term();
+        let epoch = {
+            let mut voting = self.voting.lock();
+            if is_current {
+                voting.renew_lease(self.voting.now());
+            }
+            voting.epoch()
+        };
+        let mut answer = pin!(self.member.raft.append_entries(request));
+        let answer = if !is_heartbeat {
+            answer.await
+        } else if let Ok(answer) = Rt::timeout(HEARTBEAT_SYNC_WAIT, &mut answer).await {
+            answer
+        } else if self.voting.lock().has_acknowledged(leader, last) {
+            Ok(AppendEntriesResponse::Success)
+        } else {
+            answer.await
+        };
+        let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
+        if matches!(answer, AppendEntriesResponse::Success) {
+            self.voting.lock().acknowledge(epoch, leader, last);
+        }
+        Ok(Reply::appended(answer))
+    }
+
+    /// Answers a request for a pre-vote, without waiting for openraft or the disk.
+    pub(super) fn pre_vote(&self, request: &VoteRequest<MemberTypes<Rt>>) -> Reply {
+        let (candidate, term) = (Vote::of(request.vote), self.term());
+        let (theirs, own) = (request.last_log_id.map(Position::of), self.last());
+        let is_eligible = candidate.term > term && theirs >= own && !self.leads_with_lease();
+        if !is_eligible || !self.voting.lock().wants_election(self.voting.now()) {
+            return self.refusal();
+        }
+        if (theirs, candidate.server) > (own, self.member.me) {
+            self.voting.lock().yield_once();
+        }
+        let vote = self.member.reporter.vote().map_or(request.vote, Vote::to_raft);
+        let granted = VoteResponse::<MemberTypes<Rt>>::new(vote, own.map(Position::to_raft), true);
+        Reply::voted(&granted)
+    }
+
+    /// Answers a request for a vote.
+    pub(super) async fn vote(&self, mut request: VoteRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
+        let (term, own_term) = (Vote::of(request.vote).term, self.term());
+        // Marked as a transfer, the request passes openraft's long lease.
+        let is_transfer = std::mem::replace(&mut request.leadership_transfer, true);
+        if !is_transfer && self.leads_with_lease() {
+            return Ok(self.refusal());
+        }
+        let mut answer = pin!(tokio::task::unconstrained(self.member.raft.vote(request)));
+        let queued = {
+            let mut voting = self.voting.lock();
+            let may_vote = voting.may_vote(self.voting.now(), own_term, term, is_transfer);
+            may_vote.then(|| {
+                voting.begin_vote();
+                (&mut answer).now_or_never()
+            })
+        };
+        let answer = match queued {
+            None => return Ok(self.refusal()),
+            Some(Some(answer)) => answer,
+            Some(None) => answer.await,
+        };
+        let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(Reply::voted(&answer))
+    }
+
+    /// Starts an election, if one is called for; with `pre`, once a quorum of `members` has granted a pre-vote.
+    pub(super) fn campaign(self: &Arc<Self>, members: Members, pre: bool) {
+        let epoch = self.voting.lock().epoch();
+        if !pre {
+            self.elect(epoch);
+        } else if self.voting.lock().wants_election(self.voting.now()) {
+            drop(Rt::spawn(Arc::clone(self).run_pre_vote(members, epoch)));
+        }
+    }
+
+    /// Starts an election, unless a vote or a leader has come since `epoch`.
+    fn elect(&self, epoch: u64) {
+        let mut voting = self.voting.lock();
+        if voting.epoch() == epoch && voting.wants_election(self.voting.now()) {
+            voting.begin_vote();
+            send(self.member.raft.trigger().elect(false));
+        }
+    }
+
+    /// Runs one round of pre-votes. Rounds may overlap, so an answer counts however late it is.
+    async fn run_pre_vote(self: Arc<Self>, members: Members, epoch: u64) {
+        let me = self.member.me;
+        let vote = Vote {
+            term: self.term().saturating_add(1),
+            server: me,
+            committed: false,
+        };
+        let request = VoteRequest::new(vote.to_raft(), self.last().map(Position::to_raft));
+        let others = members.all().into_iter();
+        let others = others.filter(|id| *id != me && members.is_voter(*id));
+        let mut answers: FuturesUnordered<_> = others.map(|id| self.ask_pre_vote(id, &request)).collect();
+        let mut granted = BTreeSet::from([me]);
+        while !members.has_quorum(|id| granted.contains(&id)) {
+            match answers.next().await {
+                None => return,
+                Some(None) => {}
+                Some(Some((id, answer))) if answer.vote_granted => granted.extend([id]),
+                Some(Some((_, answer))) => self.adopt_term(Vote::of(answer.vote)).await,
+            }
+        }
+        self.elect(epoch);
+    }
+
+    async fn ask_pre_vote(
+        &self,
+        to: ServerId,
+        request: &VoteRequest<MemberTypes<Rt>>,
+    ) -> Option<(ServerId, VoteResponse<MemberTypes<Rt>>)> {
+        let call = Some(Call::Ask(Ask::of(request, true)));
+        let sent = Rt::Instant::now();
+        let answer = (self.member.call)(to, Request { call }.encode_to_vec().into());
+        let reply = Response::decode(answer.await.ok()?).ok()?.reply?;
+        self.voting.lock().record_answer_time(sent.elapsed());
+        Some((to, reply.into_voted().ok()?))
+    }
+
+    /// Adopts another member's vote of a later term. Otherwise the member with the longest log might never be elected.
+    async fn adopt_term(&self, vote: Vote) {
+        if vote.term > self.term() {
+            let vote = Vote {
+                committed: false,
+                ..vote
+            };
+            let request = VoteRequest::new(vote.to_raft(), self.last().map(Position::to_raft));
+            let _retried_next_round = self.vote(request).await;
+        }
+    }
+}

@@ -6,8 +6,13 @@ use std::sync::Arc;
 
 use natterjack_tls::Verifier;
 use parking_lot::Mutex;
+#[cfg(feature = "aws-lc-rs")]
+use rustls::crypto::aws_lc_rs::default_provider;
+#[cfg(not(feature = "aws-lc-rs"))]
+use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig};
 use tokio_rustls::TlsConnector;
 
@@ -61,7 +66,7 @@ impl TlsOptions {
         if let Some(config) = &self.config {
             return Ok(Arc::clone(config));
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(default_provider());
         let mut verifier = Verifier::new(&provider);
         for certificate in rustls_native_certs::load_native_certs().certs {
             // A broken certificate of the system does not keep the others from being used.
@@ -73,7 +78,7 @@ impl TlsOptions {
             }
         }
         let tls = |error: rustls::Error| ConnectError::Tls(error.to_string());
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(tls)?
             .dangerous()
@@ -83,7 +88,13 @@ impl TlsOptions {
             Some((certificate, key)) => {
                 let chain = certificates(certificate)?;
                 let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, error))?;
-                builder.with_client_auth_cert(chain, secret).map_err(tls)?
+                let secret = provider.key_provider.load_private_key(secret).map_err(tls)?;
+                // rustls's own comparison refuses certificates of X.509 version 1.
+                if !natterjack_tls::is_key_of(&*secret, &chain[0]).map_err(|error| tls(error.into()))? {
+                    return Err(tls(rustls::InconsistentKeys::KeyMismatch.into()));
+                }
+                let own = SingleCertAndKey::from(CertifiedKey::new(chain, secret));
+                builder.with_client_cert_resolver(Arc::new(own))
             }
         };
         Ok(Arc::new(config))
@@ -95,8 +106,8 @@ impl TlsOptions {
         let config = tokio::task::spawn_blocking(move || options.config())
             .await
             .map_err(|error| ConnectError::Tls(error.to_string()))??;
-        let name = ServerName::try_from(name.to_owned())
-            .map_err(|_| ConnectError::Tls(format!("invalid server name {name:?}")))?;
+        let name = natterjack_tls::server_name(name)
+            .ok_or_else(|| ConnectError::Tls(format!("invalid server name {name:?}")))?;
         let stream = TlsConnector::from(config)
             .connect(name, io)
             .await

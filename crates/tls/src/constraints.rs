@@ -1,21 +1,18 @@
-//! Checks the fields that rustls-webpki ignores: those of trusted certificates, and the key usage of issuers. Verifies no
-//! signature.
+//! Checks the fields of the certificates in a chain, those of the trusted one included. Verifies no signature.
 
 use rustls::CertificateError;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use webpki::{
-    ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage, RequiredEkuNotFoundContext,
-};
-use x509_parser::prelude::{FromDer as _, X509Certificate, X509Error, X509Version};
+use rustls::pki_types::UnixTime;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::prelude::{X509Certificate, X509Version};
 
+use crate::der::{elements, malformed, require};
 use crate::{Refusal, names};
 
 /// Extensions that may be critical, by the last arc of their identifier below 2.5.29: key usage, alternative names,
 /// basic and name constraints, CRL distribution points, the four about policies, and extended key usage.
 const KNOWN_EXTENSIONS: [u8; 10] = [15, 17, 19, 30, 31, 32, 33, 36, 54, 37];
-const ANY_PURPOSE: KeyPurposeId<'_> = KeyPurposeId::new(&[0x55, 0x1d, 0x25, 0]);
-const SERVER_AUTH: KeyPurposeId<'_> = KeyPurposeId::new(&[0x2b, 6, 1, 5, 5, 7, 3, 1]);
-const CLIENT_AUTH: KeyPurposeId<'_> = KeyPurposeId::new(&[0x2b, 6, 1, 5, 5, 7, 3, 2]);
+const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+const ANY_POLICY: &[u8] = &[0x55, 0x1d, 32, 0];
 
 /// The role of the peer in the handshake, which the extended key usage of its whole chain must allow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,80 +23,128 @@ pub enum Purpose {
     Server,
 }
 
-/// Like webpki's validator, but also accepts `anyExtendedKeyUsage`.
-pub(crate) struct PurposeValidator(pub(crate) Purpose);
-
-impl ExtendedKeyUsageValidator for PurposeValidator {
-    fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        let (wanted, required) = match self.0 {
-            Purpose::Client => (CLIENT_AUTH, KeyUsage::client_auth()),
-            Purpose::Server => (SERVER_AUTH, KeyUsage::server_auth()),
-        };
-        let purposes = purposes.collect::<Result<Vec<_>, _>>()?;
-        if purposes.is_empty() || purposes.iter().any(|id| *id == wanted || *id == ANY_PURPOSE) {
-            return Ok(());
-        }
-        let present = Vec::new();
-        let context = RequiredEkuNotFoundContext { required, present };
-        Err(webpki::Error::RequiredEkuNotFoundContext(context))
-    }
-}
-
-/// Checks a trusted certificate that the peer shows as its own.
-pub(crate) fn check_listed(der: &[u8], purpose: Purpose, now: UnixTime) -> Result<(), CertificateError> {
-    let certificate = parse(der)?;
-    check_extensions(&certificate)?;
-    check_validity(&certificate, now)?;
-    require(allows(&certificate, purpose)?, CertificateError::InvalidPurpose)
-}
-
-/// Checks a trusted certificate as the issuer of `below`: the peer's certificate and the intermediates.
-pub(crate) fn check_root(
-    der: &[u8],
-    below: &[CertificateDer<'_>],
+/// Checks what holds for the peer's certificate and for every intermediate.
+pub(crate) fn check_certificate(
+    certificate: &X509Certificate<'_>,
     purpose: Purpose,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let root = parse(der)?;
-    let basic = root.basic_constraints().map_err(malformed)?;
+    let is_consistent =
+        certificate.signature_algorithm.algorithm == certificate.tbs_certificate.signature.algorithm;
+    require(is_consistent, CertificateError::BadEncoding)?;
+    check_extensions(certificate)?;
+    check_validity(certificate, now)?;
+    require(allows(certificate, purpose)?, CertificateError::InvalidPurpose)
+}
+
+/// Whether `certificate` has `CA:TRUE`.
+pub(crate) fn is_authority(certificate: &X509Certificate<'_>) -> Result<bool, CertificateError> {
+    let basic = certificate.basic_constraints().map_err(malformed)?;
+    Ok(basic.is_some_and(|basic| basic.value.ca))
+}
+
+/// Checks the issuers of a chain. `path` is the peer's certificate followed by the intermediates.
+pub(crate) fn check_issuers(
+    path: &[&X509Certificate<'_>],
+    root: &X509Certificate<'_>,
+    purpose: Purpose,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    for (at, intermediate) in path.iter().enumerate().skip(1) {
+        require(is_authority(intermediate)?, Refusal::IssuerNotAuthority)?;
+        check_certificate(intermediate, purpose, now)?;
+        check_issuer(intermediate, &path[..at])?;
+    }
     // Certificates before version 3 have no extensions, so they cannot say that they are authorities.
-    let is_authority = match &basic {
-        Some(basic) => basic.value.ca,
-        None => root.version().0 < X509Version::V3.0,
-    };
-    require(is_authority, Refusal::IssuerNotAuthority)?;
-    check_key_usage(&root)?;
-    check_extensions(&root)?;
-    require(check_validity(&root, now).is_ok(), Refusal::RootExpired)?;
+    let is_old = root.version().0 < X509Version::V3.0 && root.extensions().is_empty();
+    require(is_old || is_authority(root)?, Refusal::IssuerNotAuthority)?;
+    check_extensions(root)?;
+    require(check_validity(root, now).is_ok(), Refusal::RootExpired)?;
+    require(allows(root, purpose)?, Refusal::RootPurpose)?;
+    check_issuer(root, path)?;
+    check_policies(path)
+}
+
+/// Checks the limits that `issuer` puts on the certificates `below` it.
+fn check_issuer(
+    issuer: &X509Certificate<'_>,
+    below: &[&X509Certificate<'_>],
+) -> Result<(), CertificateError> {
+    check_key_usage(issuer)?;
     let intermediates = below.len().saturating_sub(1);
+    let basic = issuer.basic_constraints().map_err(malformed)?;
     let length_max = basic.and_then(|basic| basic.value.path_len_constraint);
     let fits = length_max.is_none_or(|max| u32::try_from(intermediates).is_ok_and(|length| length <= max));
     require(fits, Refusal::PathTooLong)?;
-    require(allows(&root, purpose)?, Refusal::RootPurpose)?;
-    check_names(&root, below)
+    check_names(issuer, below)
 }
 
-fn check_names(root: &X509Certificate<'_>, below: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
-    let Some(constraints) = root.name_constraints().map_err(malformed)? else {
+fn check_names(issuer: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), CertificateError> {
+    let Some(extension) = issuer
+        .extensions()
+        .iter()
+        .find(|one| one.oid.as_bytes() == NAME_CONSTRAINTS)
+    else {
         return Ok(());
     };
-    for der in below {
-        let certificate = parse(der)?;
+    let constraints = issuer.name_constraints().map_err(malformed)?;
+    let constraints = constraints.ok_or(CertificateError::BadEncoding)?.value;
+    // x509-parser drops a list that it cannot read, which would lift the constraint.
+    let lists = [&constraints.permitted_subtrees, &constraints.excluded_subtrees];
+    let is_complete = lists.into_iter().flatten().count() == elements(extension.value)?.len();
+    require(is_complete, CertificateError::BadEncoding)?;
+    for certificate in below {
         let alternatives = certificate.subject_alternative_name().map_err(malformed)?;
-        let mut all = alternatives
+        let subject = certificate.subject();
+        let subject = subject
             .iter()
-            .flat_map(|extension| &extension.value.general_names);
+            .next()
+            .map(|_| GeneralName::DirectoryName(subject.clone()));
+        let alternatives = alternatives.iter().flat_map(|one| &one.value.general_names);
+        let mut all = alternatives.chain(&subject);
         require(
-            all.all(|name| names::allows(constraints.value, name)),
+            all.all(|name| names::allows(constraints, name)),
             Refusal::NameNotPermitted,
         )?;
     }
     Ok(())
 }
 
-/// Checks an intermediate authority; webpki has checked its other fields.
-pub(crate) fn check_intermediate(der: &[u8]) -> Result<(), CertificateError> {
-    check_key_usage(&parse(der)?)
+/// Any policy is acceptable, so policies matter only under a critical `requireExplicitPolicy`. Then the whole path must
+/// share one. This is stricter than RFC 5280: mappings are refused, and `inhibitAnyPolicy` applies at once.
+fn check_policies(path: &[&X509Certificate<'_>]) -> Result<(), CertificateError> {
+    let (mut is_required, mut is_mapped, mut any_counts) = (false, false, true);
+    let mut policies: Vec<Vec<&[u8]>> = vec![Vec::new(); path.len()];
+    for (below, (certificate, own)) in path.iter().zip(&mut policies).enumerate() {
+        for extension in certificate.extensions() {
+            match extension.parsed_extension() {
+                ParsedExtension::PolicyConstraints(constraints) if extension.critical => {
+                    let skipped = constraints.require_explicit_policy;
+                    is_required |= skipped.is_some_and(|skipped| skipped as usize <= below);
+                }
+                ParsedExtension::PolicyMappings(_) => is_mapped = true,
+                ParsedExtension::InhibitAnyPolicy(_) => any_counts = false,
+                ParsedExtension::CertificatePolicies(all) => {
+                    own.extend(all.iter().map(|one| one.policy_id.as_bytes()))
+                }
+                _ => {}
+            }
+        }
+    }
+    let is_shared = |policy: &&[u8]| {
+        let covers = |own: &&[u8]| {
+            if *own == ANY_POLICY {
+                any_counts
+            } else {
+                own == policy
+            }
+        };
+        policies.iter().all(|own| own.iter().any(covers))
+    };
+    require(
+        !is_required || (!is_mapped && policies.iter().flatten().any(is_shared)),
+        Refusal::Policy,
+    )
 }
 
 fn check_key_usage(issuer: &X509Certificate<'_>) -> Result<(), CertificateError> {
@@ -112,7 +157,7 @@ fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Certificate
     let is_known = |oid: &[u8]| matches!(oid, [0x55, 0x1d, arc] if KNOWN_EXTENSIONS.contains(arc));
     let mut critical = certificate.extensions().iter().filter(|one| one.critical);
     require(
-        critical.all(|one| is_known(one.oid.as_bytes())),
+        critical.all(|one| is_known(one.oid.as_bytes()) && one.parsed_extension().error().is_none()),
         Refusal::CriticalExtension,
     )
 }
@@ -134,17 +179,4 @@ fn allows(certificate: &X509Certificate<'_>, purpose: Purpose) -> Result<bool, C
         Purpose::Client => usage.value.any || usage.value.client_auth,
         Purpose::Server => usage.value.any || usage.value.server_auth,
     }))
-}
-
-fn require(holds: bool, otherwise: impl Into<CertificateError>) -> Result<(), CertificateError> {
-    if holds { Ok(()) } else { Err(otherwise.into()) }
-}
-
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
-    let (_, certificate) = X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(certificate)
-}
-
-fn malformed(_: X509Error) -> CertificateError {
-    CertificateError::BadEncoding
 }

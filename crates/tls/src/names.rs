@@ -1,62 +1,72 @@
-//! Name constraints of trusted certificates on e-mail addresses and URIs. rustls-webpki refuses all such names under
-//! a constraint, so these constraints are taken from its anchors and checked here. Leaves other kinds of names to webpki.
+//! Name constraints on host names, addresses, e-mail addresses, URIs and directory names.
 
+use std::mem::discriminant;
 use std::net::IpAddr;
 
-use x509_parser::asn1_rs::{Any, FromDer as _};
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
+use x509_parser::prelude::{AttributeTypeAndValue, X509Name};
 
-const EMAIL_TAG: u8 = 0x81;
-const URI_TAG: u8 = 0x86;
+use crate::attribute_text;
 
-/// The content of a name constraints extension without those on e-mail addresses and URIs; `None` if it is malformed.
-pub(crate) fn without_emails_and_uris(mut constraints: &[u8]) -> Option<Vec<u8>> {
-    let mut out = Vec::new();
-    // The permitted subtrees, then the excluded ones.
-    while let Some(&tag) = constraints.first() {
-        let (rest, list) = Any::from_der(constraints).ok()?;
-        constraints = rest;
-        let (mut subtrees, mut kept) = (list.data, Vec::new());
-        while !subtrees.is_empty() {
-            let (rest, subtree) = Any::from_der(subtrees).ok()?;
-            if !matches!(subtree.data.first(), Some(&(EMAIL_TAG | URI_TAG))) {
-                kept.extend_from_slice(subtrees.get(..subtrees.len() - rest.len())?);
-            }
-            subtrees = rest;
-        }
-        match u16::try_from(kept.len()).ok()?.to_be_bytes() {
-            [0, 0] => {}
-            [0, low @ ..0x80] => out.extend([tag, low]),
-            [0, low] => out.extend([tag, 0x81, low]),
-            [high, low] => out.extend([tag, 0x82, high, low]),
-        }
-        out.extend(kept);
-    }
-    Some(out)
-}
-
-/// Whether `constraints` allow `name`. True for other names than e-mail addresses and URIs.
+/// Whether `constraints` allow `name`. Only constraints of the same kind apply to a name.
 pub(crate) fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
-    let verdicts = |subtrees: &Option<Vec<GeneralSubtree<'_>>>| -> Vec<Option<bool>> {
-        let of_same_kind = subtrees
-            .iter()
-            .flatten()
-            .filter_map(|subtree| match (name, &subtree.base) {
-                (GeneralName::RFC822Name(email), GeneralName::RFC822Name(base)) => {
-                    Some(email_matches(email, base))
-                }
-                (GeneralName::URI(uri), GeneralName::URI(base)) => {
-                    Some(host(uri).map(|host| is_within(host, base)))
-                }
-                _ => None,
-            });
-        of_same_kind.collect()
+    let verdicts = |subtrees: &Option<Vec<GeneralSubtree<'_>>>, is_excluded| -> Vec<Option<bool>> {
+        let is_invalid = |name: &GeneralName<'_>| matches!(name, GeneralName::Invalid(..));
+        let bases = subtrees.iter().flatten().map(|subtree| &subtree.base);
+        bases
+            .filter(|base| discriminant(*base) == discriminant(name) || is_invalid(base) || is_invalid(name))
+            .map(|base| compare(name, base, is_excluded))
+            .collect()
     };
     // A name that cannot be compared passes neither list.
-    let permitted = verdicts(&constraints.permitted_subtrees);
-    let excluded = verdicts(&constraints.excluded_subtrees);
+    let permitted = verdicts(&constraints.permitted_subtrees, false);
+    let excluded = verdicts(&constraints.excluded_subtrees, true);
     (permitted.is_empty() || permitted.contains(&Some(true)))
         && excluded.iter().all(|one| *one == Some(false))
+}
+
+/// Whether `name` is in the subtree `base`; `None` if they cannot be compared.
+fn compare(name: &GeneralName<'_>, base: &GeneralName<'_>, is_excluded: bool) -> Option<bool> {
+    match (name, base) {
+        (GeneralName::DNSName(name), GeneralName::DNSName(base)) => {
+            let parent = name.strip_prefix("*.");
+            // A wildcard is excluded as soon as one of the hosts that it matches is.
+            let covers_base = parent
+                .zip(base.split_once('.'))
+                .is_some_and(|(parent, (_, rest))| parent.eq_ignore_ascii_case(rest));
+            let is_valid = is_domain(parent.unwrap_or(name)) && !base.ends_with('.');
+            is_valid.then(|| is_within(name, base) || (is_excluded && covers_base))
+        }
+        (GeneralName::IPAddress(address), GeneralName::IPAddress(base)) => {
+            let (network, mask) = base.split_at(base.len() / 2);
+            let mut bytes = address.iter().zip(network).zip(mask);
+            let is_inside = bytes.all(|((address, network), mask)| (address ^ network) & mask == 0);
+            matches!(base.len(), 8 | 32).then_some(address.len() == network.len() && is_inside)
+        }
+        (GeneralName::RFC822Name(email), GeneralName::RFC822Name(base)) => email_matches(email, base),
+        (GeneralName::URI(uri), GeneralName::URI(base)) => host(uri).map(|host| is_within(host, base)),
+        (GeneralName::DirectoryName(name), GeneralName::DirectoryName(base)) => {
+            Some(normalized(name)?.starts_with(&normalized(base)?))
+        }
+        _ => None,
+    }
+}
+
+/// The parts of a directory name, regardless of string type, case and spacing.
+fn normalized(name: &X509Name<'_>) -> Option<Vec<Vec<String>>> {
+    let attribute = |attribute: &AttributeTypeAndValue<'_>| {
+        let value = attribute.attr_value();
+        let text = attribute_text(value.tag().0, value.data)?.to_lowercase();
+        let words: Vec<_> = text.split_whitespace().collect();
+        Some(format!(
+            "{}={}",
+            attribute.attr_type().to_id_string(),
+            words.join(" ")
+        ))
+    };
+    name.iter()
+        .map(|part| part.iter().map(attribute).collect())
+        .collect()
 }
 
 /// Whether `email` is the mailbox `base` or in the domain `base`; `None` for quoted and malformed addresses.
@@ -102,7 +112,15 @@ mod tests {
     #[test]
     fn names_are_compared_by_whole_labels() {
         let (email, uri) = (GeneralName::RFC822Name, GeneralName::URI);
+        let (dns, ip) = (GeneralName::DNSName, GeneralName::IPAddress);
         for (base, name, is_match) in [
+            (dns("a.example"), dns("*.A.example"), Some(true)),
+            (dns("a.example"), dns("ba.example"), Some(false)),
+            (dns("a.example"), dns("*.example"), None),
+            (dns("a.example"), dns("a.example."), None),
+            (ip(&[10, 0, 0, 0, 255, 0, 0, 0]), ip(&[10, 1, 2, 3]), Some(true)),
+            (ip(&[10, 0, 0, 0, 255, 0, 0, 0]), ip(&[11, 1, 2, 3]), Some(false)),
+            (ip(&[10, 0, 0, 0, 255, 0, 0, 0]), ip(&[10; 16]), Some(false)),
             (email("a.example"), email("x@A.example"), Some(true)),
             (email("a.example"), email("x@b.a.example"), Some(true)),
             (email("a.example"), email("x@ba.example"), Some(false)),

@@ -29,31 +29,27 @@ pub enum Refusal {
     /// A certificate has a critical extension that is not understood.
     #[error("unhandled critical extension")]
     CriticalExtension,
+    /// The peer's own certificate has `CA:TRUE` and is not trusted itself.
+    #[error("certificate is an authority's: issue it again without CA:TRUE")]
+    PeerIsAuthority,
+    /// An RSA key is too short or too long.
+    #[error("an RSA key has fewer than 2048 or more than 8192 bits")]
+    RsaKeySize,
+    /// A signature's algorithm is insecure or unknown, or does not fit the issuer's key.
+    #[error(
+        "cannot verify signature: insecure or unsupported algorithm (such as SHA-1), or an issuer with another type of key"
+    )]
+    Algorithm,
+    /// An intermediate requires an explicit policy, and the chain has none in common.
+    #[error("invalid policies: an issuer requires a policy that the whole chain names, without mappings")]
+    Policy,
+    /// The search for a chain was given up.
+    #[error("signature check attempts limit reached while verifying certificate chain")]
+    TooComplex,
 }
 
 impl From<Refusal> for CertificateError {
     fn from(refusal: Refusal) -> Self {
         Self::Other(OtherError(Arc::new(refusal)))
-    }
-}
-
-/// Converts an error of chain building; rustls keeps its own conversion private.
-pub(crate) fn from_webpki(error: webpki::Error) -> CertificateError {
-    use webpki::Error;
-    match error {
-        // A bad signature means that another authority has the same name as a trusted one.
-        Error::UnknownIssuer | Error::InvalidSignatureForPublicKey => CertificateError::UnknownIssuer,
-        Error::BadDer | Error::BadDerTime | Error::TrailingData(_) => CertificateError::BadEncoding,
-        Error::CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after },
-        Error::CertNotValidYet { time, not_before } => {
-            CertificateError::NotValidYetContext { time, not_before }
-        }
-        Error::InvalidCertValidity => CertificateError::Expired,
-        Error::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        Error::EndEntityUsedAsCa => Refusal::IssuerNotAuthority.into(),
-        Error::PathLenConstraintViolated => Refusal::PathTooLong.into(),
-        Error::NameConstraintViolation => Refusal::NameNotPermitted.into(),
-        Error::UnsupportedCriticalExtension => Refusal::CriticalExtension.into(),
-        other => CertificateError::Other(OtherError(Arc::new(other))),
     }
 }

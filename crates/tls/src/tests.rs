@@ -314,3 +314,116 @@ fn a_root_of_version_1_is_an_authority() {
         [peer, root]
     );
 }
+
+#[test]
+fn hosts_match_by_whole_labels() {
+    for (pattern, host, is_match) in [
+        ("*.nats-headless", "nats-0.NATS-headless", true),
+        ("*.nats-headless", "nats-0.nats-headless.", true),
+        ("*.nats-headless", "nats-headless", false),
+        ("*.nats-headless", "a.b.nats-headless", false),
+        ("*", "nats", false),
+        ("n*.example", "n1.example", false),
+        ("n.1", "n.1", true),
+        ("n.1", "n.2", false),
+        ("n", "n.invalid", false),
+        ("127.0.0.1", "127.0.0.1", true),
+        ("127.0.0.1", "127.0.0.2", false),
+        ("*.0.0.1", "127.0.0.1", false),
+    ] {
+        let params = CertificateParams::new([pattern.to_owned()]).unwrap();
+        let peer = Certificate::sign(params, KeyPair::generate().unwrap(), None);
+        let verdict = crate::verify_host(&peer.der, &crate::server_name(host).unwrap());
+        assert_eq!(verdict.is_ok(), is_match, "{pattern} {host}");
+    }
+}
+
+#[test]
+fn long_chains_are_accepted_up_to_a_bound() {
+    let mut chain = vec![Certificate::authority("root", None, plain)];
+    for length in 1..=100 {
+        chain.push(Certificate::authority(&length.to_string(), chain.last(), plain));
+    }
+    for (length, expected) in [(12, Ok(())), (100, Err(text(Refusal::TooComplex)))] {
+        let peer = Certificate::peer(Some(&chain[length]), plain);
+        let shown: Vec<_> = [&peer].into_iter().chain(&chain[1..]).collect();
+        assert_eq!(verdict(&[&chain[0]], &shown), expected);
+    }
+}
+
+#[test]
+fn a_peer_is_valid_unchanged_and_no_authority() {
+    let root = Certificate::authority("root", None, plain);
+    let refusal = |edit| verdict(&[&root], &[&Certificate::peer(Some(&root), edit)]).unwrap_err();
+    assert_eq!(refusal(expired), text(CertificateError::Expired));
+    assert_eq!(refusal(for_mail), text(CertificateError::InvalidPurpose));
+    assert_eq!(
+        refusal(|p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)),
+        text(Refusal::PeerIsAuthority)
+    );
+    let (peer, verifier) = (Certificate::peer(Some(&root), plain), verifier(&[&root]));
+    let signed = crate::der::elements(&peer.der).unwrap()[0].encoded.len();
+    for at in (4..4 + signed).chain([peer.der.len() - 1]) {
+        let mut changed = peer.der.to_vec();
+        changed[at] ^= 1;
+        assert!(
+            verifier
+                .chain(&changed.into(), &[], Purpose::Client, NOW)
+                .is_err(),
+            "{at}"
+        );
+    }
+}
+
+#[test]
+fn an_intermediate_may_constrain_subjects() {
+    let root = Certificate::authority("root", None, plain);
+    let issuer = Certificate::authority("issuer", Some(&root), |p| {
+        let mut name = rcgen::DistinguishedName::new();
+        name.push(DnType::CommonName, "Shop");
+        constrain(p, &[GeneralSubtree::DirectoryName(name)], &[]);
+    });
+    let with = |edit| verdict(&[&root], &[&Certificate::peer(Some(&issuer), edit), &issuer]);
+    assert_eq!(
+        with(|p| p.distinguished_name.push(DnType::CommonName, "shop")),
+        Ok(())
+    );
+    assert!(with(plain).is_err());
+}
+
+fn critical(params: &mut CertificateParams, arc: u64, content: &[u8]) {
+    let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, arc], content.to_vec());
+    extension.set_criticality(true);
+    params.custom_extensions.push(extension);
+}
+
+#[test]
+fn policies_matter_only_where_one_is_required() {
+    fn policy(params: &mut CertificateParams, number: u8) {
+        critical(params, 32, &[0x30, 6, 0x30, 4, 6, 2, 0x2a, number]);
+    }
+    let root = Certificate::authority("root", None, plain);
+    let lax = Certificate::authority("lax", Some(&root), |p| critical(p, 54, &[2, 1, 0]));
+    let strict = Certificate::authority("strict", Some(&root), |p| {
+        policy(p, 1);
+        critical(p, 36, &[0x30, 3, 0x80, 1, 0]);
+    });
+    let with = |issuer, edit| verdict(&[&root], &[&Certificate::peer(Some(issuer), edit), issuer]);
+    assert_eq!(with(&lax, |p| policy(p, 2)), Ok(()));
+    assert_eq!(with(&strict, |p| policy(p, 1)), Ok(()));
+    assert_eq!(with(&strict, |p| policy(p, 2)), Err(text(Refusal::Policy)));
+    assert_eq!(with(&strict, plain), Err(text(Refusal::Policy)));
+}
+
+#[test]
+fn unreadable_name_constraints_admit_nobody() {
+    let root = Certificate::authority("root", None, |p| critical(p, 30, &[0x30, 4, 0xa0, 2, 5, 0]));
+    assert!(verdict(&[&root], &[&Certificate::peer(Some(&root), plain)]).is_err());
+}
+
+#[test]
+fn old_string_types_are_decoded() {
+    assert_eq!(crate::attribute_text(20, b"M\xfcller").unwrap(), "Müller");
+    assert_eq!(crate::attribute_text(30, b"\0M\0\xfc").unwrap(), "Mü");
+    assert_eq!(crate::attribute_text(30, b"\0M\0"), None);
+}

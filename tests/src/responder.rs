@@ -94,25 +94,30 @@ impl State {
     }
 }
 
-/// Reads a request with its body, and answers.
+/// Answers a GET request, also as a proxy. A path below `/moved` is redirected.
 async fn serve(mut stream: TcpStream, state: Arc<Mutex<State>>) -> Outcome {
     let mut request = Vec::new();
-    let body = loop {
+    while !request.ends_with(b"\r\n\r\n") {
         if stream.read_buf(&mut request).await? == 0 {
             return Ok(());
         }
-        let text = String::from_utf8_lossy(&request).to_lowercase();
-        let Some(head) = request.windows(4).position(|end| end == b"\r\n\r\n") else {
-            continue;
-        };
-        let length = text
-            .lines()
-            .find_map(|line| line.strip_prefix("content-length: "));
-        let length: usize = length.ok_or("no length")?.trim().parse()?;
-        if let Some(body) = request.get(head + 4..head + 4 + length) {
-            break body.to_vec();
-        }
-    };
+    }
+    let request = String::from_utf8(request)?;
+    let target = request
+        .strip_prefix("GET ")
+        .and_then(|rest| rest.split(' ').next());
+    let (folder, question) = target
+        .and_then(|target| target.rsplit_once('/'))
+        .ok_or("no GET")?;
+    if folder.ends_with("/moved") {
+        let head = format!("HTTP/1.1 302 Found\r\nLocation: /{question}\r\nConnection: close\r\n\r\n");
+        return Ok(stream.write_all(head.as_bytes()).await?);
+    }
+    let question = question
+        .replace("%2B", "+")
+        .replace("%2F", "/")
+        .replace("%3D", "=");
+    let body = data_encoding::BASE64.decode(question.as_bytes())?;
     let answer = state
         .lock()
         .unwrap_or_else(PoisonError::into_inner)

@@ -5,6 +5,7 @@ mod advisories_access;
 mod auth;
 mod before_login;
 mod callout;
+mod certificates;
 mod core;
 mod imports;
 mod latency;

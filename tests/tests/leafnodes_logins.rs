@@ -29,14 +29,14 @@ async fn start(config: &str) -> Outcome<Server> {
 }
 
 /// Starts a hub with `more` in its configuration and `of_leafnodes` in its `leafnodes` block; gives its port for leaf nodes.
-async fn start_hub(more: &str, of_leafnodes: &str) -> Outcome<(Server, u16)> {
+pub(crate) async fn start_hub(more: &str, of_leafnodes: &str) -> Outcome<(Server, u16)> {
     let port = free_ports(1)?[0];
     let config = format!("{more}\nleafnodes {{ listen: \"127.0.0.1:{port}\"\n{of_leafnodes} }}");
     Ok((start(&config).await?, port))
 }
 
 /// Starts a leaf node of the hub at `port`, with `of_remote` in its remote.
-async fn start_leaf(port: u16, of_remote: &str) -> Outcome<Server> {
+pub(crate) async fn start_leaf(port: u16, of_remote: &str) -> Outcome<Server> {
     let remote = format!("url: \"nats://127.0.0.1:{port}\"\n{of_remote}");
     start(&format!(
         "leafnodes {{ reconnect: \"100ms\", remotes: [ {{ {remote} }} ] }}"
@@ -51,7 +51,7 @@ async fn page(server: &Server, path: &str) -> Outcome<Value> {
 }
 
 /// Waits until `server` has `count` leaf connections; gives its `/leafz`.
-async fn connected(server: &Server, count: u64) -> Outcome<Value> {
+pub(crate) async fn connected(server: &Server, count: u64) -> Outcome<Value> {
     eventually("the leaf connections", LIMIT, || async {
         let leafz = page(server, "/leafz").await?;
         Ok((leafz["leafnodes"] == count).then_some(leafz))

@@ -341,3 +341,27 @@ async fn revoked_servers_stay_out_of_the_cluster() -> Outcome {
     logged(&first, "TLS route handshake error: client not OCSP valid").await?;
     Ok(())
 }
+
+#[tokio::test]
+async fn responders_are_reached_through_a_proxy_and_redirects() -> Outcome {
+    let (folder, authority) = (TempDir::new()?, Authority::new("ca")?);
+    let folder = folder.path();
+    authority.equip(folder)?;
+    let responder = Responder::start(&authority, DAY_S).await?;
+    authority.issue_revocable(folder, "proxied", "http://responder.test", false)?;
+    authority.issue_revocable(folder, "moved", &format!("{}/moved", responder.url()), false)?;
+    let server = Server::launch(Options {
+        config: Some(tls(folder, "server", "verify: true, ocsp_peer: true") + "ocsp_cache: false"),
+        prelude: Some(format!(
+            "unset NO_PROXY no_proxy && export HTTP_PROXY={}",
+            responder.url()
+        )),
+        ..Options::default()
+    })
+    .await?;
+    for own in ["proxied", "moved"] {
+        still_served(&connect(&server, folder, own, None).await?).await?;
+    }
+    assert_eq!(responder.questions(), 2);
+    Ok(())
+}

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// A configuration whose certificates are in `folder`.
-fn config(folder: &Path, more: &str) -> String {
+pub(crate) fn config(folder: &Path, more: &str) -> String {
     let file = |name: &str| folder.join(name).display().to_string();
     format!(
         "tls {{ cert_file: {:?}, key_file: {:?}, ca_file: {:?}\n{more} }}\n",
@@ -22,7 +22,7 @@ fn config(folder: &Path, more: &str) -> String {
 }
 
 /// A client that trusts the authority in `folder` and shows the certificate `own`, if any.
-async fn connect(server: &Server, folder: &Path, own: Option<&str>) -> Outcome<Client> {
+pub(crate) async fn connect(server: &Server, folder: &Path, own: Option<&str>) -> Outcome<Client> {
     let mut options = ConnectOptions::new()
         .require_tls(true)
         .add_root_certificates(folder.join("ca.pem"));
@@ -33,7 +33,7 @@ async fn connect(server: &Server, folder: &Path, own: Option<&str>) -> Outcome<C
     Ok(options.connect(server.url()).await?)
 }
 
-async fn logged(server: &Server, text: &str) -> Outcome {
+pub(crate) async fn logged(server: &Server, text: &str) -> Outcome {
     eventually(text, LIMIT, || async {
         Ok(server.log()?.contains(text).then_some(()))
     })

@@ -69,6 +69,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     ocsp::peer::protect_all(server, &tls);
     ocsp::staple::watch(server, watches);
     server.resolver_tls.store(tls.resolver.clone());
+    server.remote_tls.clear();
     if let Some(cluster) = server.cluster.get() {
         route::reload_tls(server, cluster, tls.routes);
     }

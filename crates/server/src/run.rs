@@ -243,6 +243,7 @@ async fn serve(
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
     server.ready.store(true, Ordering::Release);
     ocsp::staple::watch(&server, watches);
+    tls::renewal::start(&server);
     // Routes announce the ports for leaf nodes and gateways, so those are bound first.
     leaf::start(&server)?;
     gateway::start(&server)?;

@@ -124,6 +124,8 @@ pub(crate) struct Server {
     pub(crate) resolver: OnceLock<Resolver>,
     /// TLS for an account server.
     pub(crate) resolver_tls: ArcSwapOption<Endpoint>,
+    /// TLS of leaf node remotes.
+    pub(crate) remote_tls: crate::tls::renewal::Remotes,
     /// Answers about certificates of others.
     pub(crate) ocsp: Answers,
     /// Tokens of accounts that are on their way.
@@ -185,6 +187,7 @@ impl Server {
             peers: OnceLock::new(),
             resolver: OnceLock::new(),
             resolver_tls: ArcSwapOption::empty(),
+            remote_tls: crate::tls::renewal::Remotes::default(),
             ocsp: Answers::default(),
             fetches: Fetches::default(),
             accounts_changed: Notify::new(),

@@ -21,11 +21,10 @@ use crate::account::Account;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::conn::io::s2::Level;
-use crate::ocsp;
 use crate::router::trace::supports_tracing;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, level};
-use crate::tls::Endpoint;
+use crate::tls::renewal;
 
 /// Longest wait for the hub's answer to CONNECT, nanoseconds.
 const ANSWER_NS: u64 = 2_000_000_000;
@@ -90,8 +89,8 @@ impl Solicited<'_> {
             return Err(Refused::silently(CloseReason::ClientClosed));
         };
         let usual = Tls::default();
-        let endpoint = Endpoint::of_client(self.remote.tls.as_ref().unwrap_or(&usual)).map_err(failed)?;
-        ocsp::peer::protect(self.server, "Leafnode", &endpoint);
+        let endpoint =
+            renewal::remote(self.server, self.remote.tls.as_ref().unwrap_or(&usual)).map_err(failed)?;
         tracing::debug!("{} - Starting TLS leafnode client handshake", conn.label());
         let session = endpoint.connect_by(conn.io.raw(&stream), self.host_name()).await;
         let session =

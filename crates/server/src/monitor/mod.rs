@@ -129,7 +129,7 @@ async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool)
 async fn serve_encrypted(server: Arc<Server>, stream: TcpStream, visitor: Visitor) {
     let live = server.live.load_full();
     let Some(endpoint) = live.endpoint() else { return };
-    let acceptor = TlsAcceptor::from(Arc::clone(&endpoint.monitoring));
+    let acceptor = TlsAcceptor::from(Arc::clone(&endpoint.material().monitoring));
     if let Ok(Ok(stream)) = timeout(SILENCE_MAX, acceptor.accept(stream)).await {
         serve(server, stream, visitor).await;
     }

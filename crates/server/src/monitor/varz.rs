@@ -187,7 +187,7 @@ fn checks_certificates(server: &Server) -> bool {
 
 /// The end of a certificate's time, as pages show it.
 pub(super) fn expiry(endpoint: &Endpoint) -> Option<Value> {
-    let seconds = endpoint.expires?;
+    let seconds = endpoint.material().expires?;
     Some(GoTime(seconds.saturating_mul(1_000_000_000)).to_string().into())
 }
 

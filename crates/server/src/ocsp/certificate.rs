@@ -55,6 +55,18 @@ pub(super) fn must_staple(certificate: &X509Certificate<'_>) -> bool {
     })
 }
 
+/// Whether the key of `signer` has signed `signed`, a certificate or basic response, with an algorithm of TLS.
+pub(super) fn has_signed(signer: &X509Certificate<'_>, signed: &[u8]) -> bool {
+    let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
+    natterjack_tls::verify_signed(signed, signer.as_raw(), &algorithms).is_ok()
+}
+
+/// Whether the key of `issuer` has signed `certificate`. x509-parser adds RSA with SHA-1, which responders still use.
+pub(super) fn has_issued(issuer: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    has_signed(issuer, certificate.as_raw())
+        || certificate.verify_signature(Some(issuer.public_key())).is_ok()
+}
+
 /// The certificate among `known` whose key has signed `certificate`.
 pub(super) fn issuer<'a>(
     certificate: &X509Certificate<'_>,
@@ -62,10 +74,7 @@ pub(super) fn issuer<'a>(
 ) -> Option<&'a CertificateDer<'static>> {
     let wanted = certificate.issuer().as_raw();
     known.into_iter().find(|der| {
-        read(der).is_some_and(|known| {
-            known.subject().as_raw() == wanted
-                && certificate.verify_signature(Some(known.public_key())).is_ok()
-        })
+        read(der).is_some_and(|known| known.subject().as_raw() == wanted && has_issued(&known, certificate))
     })
 }
 

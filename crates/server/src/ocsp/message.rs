@@ -1,9 +1,12 @@
 //! OCSP messages (RFC 6960): a question about one certificate, and the signed answer of a responder. Reads no clock and asks nobody.
 
-use sha1::{Digest as _, Sha1};
+use sha1::Sha1;
+use sha2::{Digest as _, Sha256, Sha384, Sha512};
 use x509_parser::asn1_rs::{Any, BitString, Class};
 use x509_parser::prelude::{ASN1Time, AlgorithmIdentifier, FromDer as _, X509Certificate};
 use x509_parser::verify::verify_signature;
+
+use super::certificate::{has_issued, has_signed};
 
 const INTEGER: u32 = 2;
 const OCTETS: u32 = 4;
@@ -117,21 +120,32 @@ fn wrap(tag: u32, content: &[u8]) -> Vec<u8> {
     all
 }
 
-/// Names `certificate` by its issuer and number.
-fn identity(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> Vec<u8> {
-    let hash = |bytes: &[u8]| wrap(OCTETS, &Sha1::digest(bytes));
-    [
-        SHA1.to_vec(),
-        hash(issuer.subject().as_raw()),
-        hash(&issuer.public_key().subject_public_key.data),
-        wrap(INTEGER, certificate.raw_serial()),
-    ]
-    .concat()
+/// Hashes `bytes` with the algorithm whose object identifier is `oid`.
+fn hash(oid: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
+    Some(match oid {
+        [0x2b, 0x0e, 3, 2, 0x1a] => Sha1::digest(bytes).to_vec(),
+        [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 1] => Sha256::digest(bytes).to_vec(),
+        [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 2] => Sha384::digest(bytes).to_vec(),
+        [0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, 3] => Sha512::digest(bytes).to_vec(),
+        _ => return None,
+    })
+}
+
+/// The content of the `CertID` that names `certificate` by its issuer and number, hashed with the encoded `algorithm`.
+fn identity(
+    algorithm: &[u8],
+    certificate: &X509Certificate<'_>,
+    issuer: &X509Certificate<'_>,
+) -> Option<Vec<u8>> {
+    let oid = take(&mut sequence(&mut &*algorithm).ok()?, Class::Universal, OBJECT)?;
+    let name = wrap(OCTETS, &hash(oid, issuer.subject().as_raw())?);
+    let key = wrap(OCTETS, &hash(oid, &issuer.public_key().subject_public_key.data)?);
+    Some([algorithm, &name, &key, &wrap(INTEGER, certificate.raw_serial())].concat())
 }
 
 /// The question about `certificate`, which `issuer` has issued.
 pub(crate) fn request(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> Vec<u8> {
-    let mut request = identity(certificate, issuer);
+    let mut request = identity(SHA1, certificate, issuer).unwrap_or_default();
     // The identity, a request, the list of requests, the unsigned part, and the whole.
     for _ in 0..5 {
         request = wrap(SEQUENCE, &request);
@@ -144,7 +158,7 @@ fn delegate<'a>(mut certificates: &'a [u8], issuer: &X509Certificate<'_>) -> Opt
     let mut list = take(&mut certificates, Class::Universal, SEQUENCE)?;
     let (_, delegate) = X509Certificate::from_der(next(&mut list)?.whole).ok()?;
     let usage = delegate.extended_key_usage().ok().flatten()?;
-    let is_allowed = usage.value.ocsp_signing && delegate.verify_signature(Some(issuer.public_key())).is_ok();
+    let is_allowed = usage.value.ocsp_signing && has_issued(issuer, &delegate);
     is_allowed.then_some(delegate)
 }
 
@@ -153,12 +167,16 @@ fn time(rest: &mut &[u8]) -> Option<i64> {
     Some(time.timestamp())
 }
 
-/// Reads one entry of an answer, if it is about the certificate with this `identity`.
-fn single(mut entry: &[u8], identity: &[u8]) -> Option<Answer> {
-    // Responders differ in whether the algorithm has empty parameters.
-    let without_algorithm = |mut fields: &'_ [u8]| next(&mut fields).map(|_| fields.to_vec());
+/// Reads one entry of an answer, if it is about `certificate`.
+fn single(
+    mut entry: &[u8],
+    certificate: &X509Certificate<'_>,
+    issuer: &X509Certificate<'_>,
+) -> Option<Answer> {
     let found = take(&mut entry, Class::Universal, SEQUENCE)?;
-    if without_algorithm(found)? != without_algorithm(identity)? {
+    // The responder may choose another hash than the request's.
+    let algorithm = next(&mut &*found)?.whole;
+    if found != identity(algorithm, certificate, issuer)? {
         return None;
     }
     let status = next(&mut entry)?;
@@ -186,6 +204,8 @@ fn sequence<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], &'static str> {
 
 /// The part of a response that is signed by some key, with that signature.
 struct Signed<'a> {
+    /// The basic response, which holds all other fields.
+    encoded: &'a [u8],
     data: Value<'a>,
     algorithm: AlgorithmIdentifier<'a>,
     signature: BitString<'a>,
@@ -209,14 +229,15 @@ fn signed(mut response: &[u8]) -> Result<Signed<'_>, &'static str> {
     if take(&mut bytes, Class::Universal, OBJECT) != Some(BASIC) {
         return Err("ocsp: bad OCSP response type");
     }
-    let mut basic = take(&mut bytes, Class::Universal, OCTETS).ok_or(MALFORMED)?;
-    let mut basic = sequence(&mut basic)?;
+    let encoded = take(&mut bytes, Class::Universal, OCTETS).ok_or(MALFORMED)?;
+    let mut basic = sequence(&mut &*encoded)?;
     let data = next(&mut basic).ok_or(MALFORMED)?;
     let algorithm = next(&mut basic).ok_or(MALFORMED)?;
     let signature = next(&mut basic).ok_or(MALFORMED)?;
     let (_, algorithm) = AlgorithmIdentifier::from_der(algorithm.whole).map_err(|_| MALFORMED)?;
     let (_, signature) = BitString::from_der(signature.whole).map_err(|_| MALFORMED)?;
     Ok(Signed {
+        encoded,
         data,
         algorithm,
         signature,
@@ -235,9 +256,17 @@ pub(crate) fn answer(
 ) -> Result<Answer, &'static str> {
     let signed = signed(response)?;
     let delegate = signed.certificates.and_then(|list| delegate(list, issuer));
-    let signer = delegate.as_ref().unwrap_or(issuer).public_key();
-    verify_signature(signer, &signed.algorithm, &signed.signature, signed.data.whole)
+    let signer = delegate.as_ref().unwrap_or(issuer);
+    if !has_signed(signer, signed.encoded) {
+        // x509-parser adds RSA with SHA-1.
+        verify_signature(
+            signer.public_key(),
+            &signed.algorithm,
+            &signed.signature,
+            signed.data.whole,
+        )
         .map_err(|_| "ocsp: bad OCSP signature")?;
+    }
     let mut data = signed.data.content;
     // A version may come first; then the responder's name and the time.
     let first = next(&mut data).ok_or(MALFORMED)?;
@@ -246,10 +275,9 @@ pub(crate) fn answer(
     }
     time(&mut data).ok_or(MALFORMED)?;
     let mut entries = take(&mut data, Class::Universal, SEQUENCE).ok_or(MALFORMED)?;
-    let wanted = identity(certificate, issuer);
     while !entries.is_empty() {
         let entry = take(&mut entries, Class::Universal, SEQUENCE).ok_or(MALFORMED)?;
-        let Some(answer) = single(entry, &wanted) else {
+        let Some(answer) = single(entry, certificate, issuer) else {
             continue;
         };
         let Some(validity) = delegate.as_ref().map(|delegate| delegate.validity()) else {
@@ -301,6 +329,15 @@ mod tests {
         let status = |response, certificate| answer(response, certificate, &issuer).unwrap().status;
         assert_eq!(status(sample!("revoked"), &revoked), Status::Revoked);
         assert_eq!(status(sample!("unknown"), &unknown), Status::Unknown);
+    }
+
+    #[test]
+    fn answers_may_use_p521_sha512_and_another_hash_for_the_certificate() {
+        let (issuer, client) = (read(sample!("p521-ca")), read(sample!("p521-client")));
+        let response = sample!("p521-good");
+        assert_eq!(answer(response, &client, &issuer).unwrap().status, Status::Good);
+        assert!(answer(response, &issuer, &issuer).is_err());
+        assert!(answer(response, &client, &read(sample!("ca"))).is_err());
     }
 
     #[test]

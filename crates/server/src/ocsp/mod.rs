@@ -47,23 +47,26 @@ async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>
     for url in urls {
         let shown = url.shown("");
         tracing::debug!("Trying OCSP responder url [{}]", shown.trim_matches('"'));
-        // Some responders take only GET, others only POST.
-        let answer = async {
-            match http::post(url, REQUEST, question.clone()).await {
-                Ok(response) => Ok(response),
-                Err(why) => http::get(url, None, &in_path(&question)).await.map_err(|_| why),
+        let read = |response: Vec<u8>| {
+            let answer = message::answer(&response, &own, &issuer)?;
+            if answer.is_signer_expired(clock::unix_s()) {
+                return Err(message::SIGNER_EXPIRED);
             }
+            Ok((response, answer))
+        };
+        // GET comes first, as on nats-server, but some responders take only POST.
+        let answer = async {
+            let first = http::get(url, None, &in_path(&question), ANSWER_BYTES_MAX)
+                .await
+                .map(read);
+            if matches!(first, Ok(Ok(_))) {
+                return first;
+            }
+            let second = http::post(url, REQUEST, question.clone(), ANSWER_BYTES_MAX).await;
+            second.map(read).or(first)
         };
         match timeout(within, answer).await {
-            Ok(Ok(response)) if response.len() <= ANSWER_BYTES_MAX => {
-                let read = message::answer(&response, &own, &issuer);
-                let answer = read.map_err(|why| NoAnswer::Useless(why.to_owned()))?;
-                if answer.is_signer_expired(clock::unix_s()) {
-                    return Err(NoAnswer::Useless(message::SIGNER_EXPIRED.to_owned()));
-                }
-                return Ok((response, answer));
-            }
-            Ok(Ok(_)) => last = format!("exhausted ocsp servers: {shown}: answer too long"),
+            Ok(Ok(answered)) => return answered.map_err(|why| NoAnswer::Useless(why.to_owned())),
             Ok(Err(why)) => last = format!("exhausted ocsp servers: {shown}: {why}"),
             Err(_) => last = format!("exhausted ocsp servers: {shown}: timeout"),
         }

@@ -107,6 +107,8 @@ pub(crate) struct Guard {
     urls: Vec<HttpUrl>,
     /// Whether it is for servers that show their status to each other: none comes in without one.
     is_mutual: bool,
+    /// Whether intermediates are checked too, as `ocsp_peer` asks for.
+    checks_issuers: bool,
 }
 
 /// Lets `endpoint` ask for the status of certificates, if it is to.
@@ -116,14 +118,14 @@ pub(crate) fn protect(server: &Arc<Server>, kind: &'static str, endpoint: &Endpo
 
 fn guard(server: &Arc<Server>, kind: &'static str, endpoint: &Endpoint, encryption: &Encryption) {
     let options = endpoint.options.ocsp_peer;
-    let is_mutual = is_for_servers(kind) && endpoint.certificates.has_status();
+    let is_mutual = is_for_servers(kind) && endpoint.material().certificates.has_status();
     if !options.verify && !is_mutual {
         return;
     }
     if options.verify {
         turn_cache_on(server, &encryption.ocsp_cache);
     }
-    let _only_once = endpoint.guard.set(Guard {
+    let _only_once = endpoint.material().guard.set(Guard {
         server: Arc::downgrade(server),
         kind,
         options: if options.verify {
@@ -137,6 +139,7 @@ fn guard(server: &Arc<Server>, kind: &'static str, endpoint: &Endpoint, encrypti
             Vec::new()
         },
         is_mutual,
+        checks_issuers: options.verify,
     });
 }
 
@@ -205,8 +208,11 @@ impl Guard {
             tracing::error!("Peer certificate is nil, rejecting OCSP peer");
             return Err(refused);
         };
-        for link in &certificate::links(chain) {
-            let Err(why) = self.check_link(&server, link).await else {
+        let count = if self.checks_issuers { chain.len() } else { 1 };
+        for (at, link) in certificate::links(chain).iter().take(count).enumerate() {
+            // A staple, and the responders configured for staples, cover only the server's own certificate.
+            let is_stapled = self.is_mutual && at == 0;
+            let Err(why) = self.check_link(&server, link, is_stapled).await else {
                 continue;
             };
             tracing::debug!("{why}");
@@ -218,18 +224,18 @@ impl Guard {
         Ok(())
     }
 
-    async fn check_link(&self, server: &Server, link: &Link) -> Result<(), String> {
+    async fn check_link(&self, server: &Server, link: &Link, is_stapled: bool) -> Result<(), String> {
         let (urls, subject) = {
             let own = certificate::read(&link.own).ok_or("Empty chainlink found")?;
             (certificate::responders(&own), subject_text(own.subject()))
         };
-        let urls = if self.urls.is_empty() {
+        let urls = if self.urls.is_empty() || !is_stapled {
             urls
         } else {
             self.urls.clone()
         };
         if urls.is_empty() {
-            return match self.is_mutual {
+            return match is_stapled {
                 true => Err(format!("{} peer missing OCSP Staple", self.kind)),
                 false => Ok(()),
             };

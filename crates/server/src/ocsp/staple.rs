@@ -45,7 +45,7 @@ pub(crate) struct Watch {
 
 /// Whether the status of the endpoint's first certificate is shown, and whether the server ends when that is revoked.
 fn terms(stapling: &Stapling, endpoint: &Endpoint, file: &str) -> Option<bool> {
-    let own = endpoint.certificates.first()?;
+    let own = endpoint.material().certificates.first()?;
     let must = certificate::must_staple(&certificate::read(&own)?);
     match stapling.mode {
         Mode::Never if must => {
@@ -61,7 +61,7 @@ fn terms(stapling: &Stapling, endpoint: &Endpoint, file: &str) -> Option<bool> {
 
 impl Watch {
     /// Asks for the status, and shows it from now on. `None` where it is not to be shown.
-    async fn new(
+    pub(crate) async fn new(
         stapling: &Stapling,
         options: &Options,
         kind: &'static str,
@@ -72,11 +72,16 @@ impl Watch {
         let Some(is_strict) = terms(stapling, endpoint, &file) else {
             return Ok(None);
         };
-        let own = endpoint.certificates.first().ok_or("no certificate found")?;
+        let own = endpoint
+            .material()
+            .certificates
+            .first()
+            .ok_or("no certificate found")?;
         let (issuer, urls) = {
             let read = certificate::read(&own).ok_or("x509: malformed certificate")?;
-            let known = endpoint.certificates.issuers();
-            let issuer = certificate::issuer(&read, known.iter().chain(endpoint.known()));
+            let known = endpoint.material().certificates.issuers();
+            let material = endpoint.material();
+            let issuer = certificate::issuer(&read, known.iter().chain(material.known()));
             (
                 issuer.cloned().ok_or("no issuers found")?,
                 certificate::responders(&read),
@@ -95,7 +100,7 @@ impl Watch {
             },
             kept: folder.map(|folder| folder.join(key)),
             is_strict,
-            certificates: Arc::downgrade(&endpoint.certificates),
+            certificates: Arc::downgrade(&endpoint.material().certificates),
             answer: Answer {
                 status: Status::Unknown,
                 since_s: 0,
@@ -196,7 +201,7 @@ impl Watch {
         loop {
             let pause = u64::try_from(self.pause_s()).unwrap_or(0);
             clock::pause(Duration::from_secs(pause)).await;
-            if self.certificates.strong_count() == 0 {
+            if self.certificates.upgrade().is_none_or(|own| own.is_replaced()) {
                 return;
             }
             match self.update().await {

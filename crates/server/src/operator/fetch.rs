@@ -24,6 +24,8 @@ use crate::server::Server;
 const TOGETHER_MAX: usize = 100;
 /// Most concurrent fetches, since unauthenticated clients can name any account.
 const AT_A_TIME: usize = 32;
+/// A longer answer of an account server is refused.
+const JWT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Most queued answers of other servers.
 const ANSWERS_MAX: usize = 64;
 
@@ -157,7 +159,7 @@ async fn one(server: &Arc<Server>, resolver: &Resolver, key: &str) -> Result<Str
     if let Resolver::Url(url) = resolver {
         let failed = |why: &str| format!("could not fetch <{}>: {why}", url.shown(key));
         let tls = server.resolver_tls.load_full();
-        let answer = timeout(within, http::get(url, tls.as_deref(), key)).await;
+        let answer = timeout(within, http::get(url, tls.as_deref(), key, JWT_BYTES_MAX)).await;
         let body = answer
             .map_err(|_| failed("timeout"))?
             .map_err(|why| failed(&why))?;

@@ -3,8 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use natterjack_tls::Refusal;
-use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
 
 /// Why there is no encrypted connection.
 #[derive(Debug)]
@@ -97,6 +96,10 @@ fn refusal(error: &Error) -> String {
             format!("tls: failed to verify certificate: x509: {}", certificate(error))
         }
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
+        Error::InvalidMessage(InvalidMessage::InvalidServerName)
+        | Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: the client's server name (SNI) is no valid host name; it must not include a port".into()
+        }
         Error::DecryptError => "local error: tls: bad record MAC".into(),
         Error::PeerIncompatible(
             PeerIncompatible::NoCipherSuitesInCommon | PeerIncompatible::NoKxGroupsInCommon,
@@ -126,19 +129,16 @@ fn certificate(error: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "certificate specifies an incompatible key usage".into()
         }
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            "certificate is not valid for the name it was reached by: it has no subjectAltName".into()
+        }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             "certificate is not valid for the name it was reached by".into()
         }
-        CertificateError::Other(other) if other.0.is::<Refusal>() => other.to_string(),
-        // rustls passes these on without a name of its own.
-        CertificateError::Other(other) => match other.to_string().as_str() {
-            "UnsupportedCertVersion" => {
-                "certificate is of version 1: issue it again with an extension".into()
-            }
-            "CaUsedAsEndEntity" => "certificate is an authority's: issue it again without CA:TRUE".into(),
-            why => format!("certificate cannot be used: {why}"),
-        },
-        _ => "certificate cannot be used".into(),
+        CertificateError::Other(other) => other.to_string(),
+        CertificateError::BadEncoding => "malformed certificate".into(),
+        CertificateError::BadSignature => "the handshake is not signed with the certificate's key".into(),
+        other => format!("certificate cannot be used: {other}"),
     }
 }
 

@@ -7,7 +7,7 @@ use natterjack_config::tls::KeyPair;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
-use rustls::{Error, InconsistentKeys, SignatureAlgorithm};
+use rustls::{CertificateError, SignatureAlgorithm};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::pem::{self, Block};
@@ -79,7 +79,7 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
     provider
         .key_provider
         .load_private_key(key.clone_key())
-        .map_err(|_| failed("is of a kind that is not supported: use ECDSA with P-256 or P-384, Ed25519, or RSA from 2048 bits on"))
+        .map_err(|_| failed("is damaged, or of a kind or size that is not supported: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits"))
 }
 
 /// A certificate with its issuers and its key.
@@ -87,15 +87,13 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
     let (cert_file, key_file) = (&pair.cert_file, &pair.key_file);
     let certificates = certificates(cert_file)?;
     let key = private_key(key_file, provider)?;
-    let fits = |certificate: &CertificateDer<'static>| {
-        CertifiedKey::new(vec![certificate.clone()], Arc::clone(&key)).keys_match()
-    };
+    let fits = |certificate: &CertificateDer<'static>| natterjack_tls::is_key_of(&*key, certificate);
     match fits(&certificates[0]) {
-        Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => {}
-        Err(Error::InconsistentKeys(_)) => {
+        Ok(true) => {}
+        Ok(false) => {
             let other = certificates
                 .iter()
-                .position(|certificate| fits(certificate).is_ok());
+                .position(|certificate| fits(certificate) == Ok(true));
             let why = match other {
                 Some(at) => format!(
                     "{key_file} belongs to certificate {} of {cert_file}: the server's own must come first, its issuers behind \
@@ -111,12 +109,7 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
             };
             return Err(format!("tls: private key {of_other_kind} ({why})"));
         }
-        Err(_) if X509Certificate::from_der(&certificates[0]).is_ok_and(|(_, own)| own.version().0 == 0) => {
-            return Err(format!(
-                "x509: unsupported certificate ({cert_file} is of version 1: issue it again with an extension, \
-                 such as subjectAltName)"
-            ));
-        }
+        Err(CertificateError::Other(cause)) => return Err(format!("x509: {cause} ({cert_file})")),
         Err(_) => return Err(format!("x509: malformed certificate ({cert_file})")),
     }
     Ok(Arc::new(CertifiedKey::new(certificates, key)))

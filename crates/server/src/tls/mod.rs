@@ -4,62 +4,49 @@
 mod failure;
 mod files;
 mod handshake;
+mod material;
 mod peer;
 pub(crate) mod pem;
+pub(crate) mod renewal;
 mod stream;
 mod throttle;
 mod trust;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use natterjack_config::operator::Resolver;
 use natterjack_config::{Encryption, Settings, Tls, WebSocket};
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{ResolvesClientCert, Resumption};
+use natterjack_tls::{server_name, verify_host};
+use parking_lot::Mutex;
+use rustls::client::ResolvesClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
+use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::version::{TLS12, TLS13};
-use rustls::{
-    ClientConfig, ClientConnection, Connection, NamedGroup, ServerConfig, ServerConnection, SignatureScheme,
-    SupportedProtocolVersion,
-};
+use rustls::{ClientConnection, Connection, NamedGroup, ServerConnection, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(crate) use failure::Failure;
 pub(crate) use handshake::Raw;
+use material::Material;
 pub(crate) use peer::{Peer, subject_text};
 pub(crate) use throttle::Throttle;
-use trust::{AcceptAll, Authorities};
+use trust::Authorities;
 
-use crate::ocsp::peer::Guard;
-use crate::{clock, gateway};
+use crate::gateway;
 
 /// A `tls` block, ready for use.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     /// As configured.
     pub(crate) options: Tls,
-    server: Arc<ServerConfig>,
-    /// For monitoring, which asks for no client certificate.
-    pub(crate) monitoring: Arc<ServerConfig>,
-    /// For servers that are connected to.
-    client: Option<Arc<ClientConfig>>,
-    /// When the server's certificate expires, seconds since 1970.
-    pub(crate) expires: Option<i64>,
-    /// Faults that will trouble clients although the files can be used.
-    doubts: Vec<String>,
-    /// Authorities whose certificates are accepted, where any are asked for.
-    authorities: Option<Arc<Authorities>>,
-    /// Certificates of this server.
-    pub(crate) certificates: Arc<Certificates>,
-    /// Checks that certificates of others are not revoked, where that is asked for.
-    pub(crate) guard: OnceLock<Guard>,
+    material: ArcSwap<Material>,
+    changes: Mutex<renewal::Changes>,
 }
 
 /// TLS of clients, if any, and remarks about its settings.
@@ -165,10 +152,7 @@ impl Loaded {
 
     /// Logs what will trouble clients although the files can be used.
     pub(crate) fn warn(&self) {
-        let endpoints = self.endpoints();
-        for doubt in endpoints.iter().flat_map(|(_, endpoint)| &endpoint.doubts) {
-            tracing::warn!("{doubt}");
-        }
+        self.endpoints().iter().for_each(|(_, endpoint)| endpoint.warn());
     }
 
     /// TLS of all ports, with nats-server's names for who connects there.
@@ -196,35 +180,43 @@ impl Loaded {
 
 /// The server's certificates: the first that suits is shown.
 #[derive(Debug)]
-pub(crate) struct Certificates(ArcSwap<Vec<Arc<CertifiedKey>>>);
+pub(crate) struct Certificates {
+    keys: ArcSwap<Vec<Arc<CertifiedKey>>>,
+    is_replaced: AtomicBool,
+}
 
 impl Certificates {
+    /// Whether new connections get other certificates by now.
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Relaxed)
+    }
+
     /// The certificate that most clients are shown.
     pub(crate) fn first(&self) -> Option<CertificateDer<'static>> {
-        self.0.load().first()?.cert.first().cloned()
+        self.keys.load().first()?.cert.first().cloned()
     }
 
     /// Certificates of its issuers that are shown with it.
     pub(crate) fn issuers(&self) -> Vec<CertificateDer<'static>> {
-        let keys = self.0.load();
+        let keys = self.keys.load();
         let chain = keys.first().map_or(&[][..], |key| &key.cert);
         chain.iter().skip(1).cloned().collect()
     }
 
     /// Shows `status` with the first certificate from now on.
     pub(crate) fn staple(&self, status: Option<Vec<u8>>) {
-        let mut keys = self.0.load().to_vec();
+        let mut keys = self.keys.load().to_vec();
         if let Some(first) = keys.first_mut() {
             let mut fresh = CertifiedKey::clone(first);
             fresh.ocsp = status;
             *first = Arc::new(fresh);
         }
-        self.0.store(Arc::new(keys));
+        self.keys.store(Arc::new(keys));
     }
 
     /// Whether the first certificate is shown with its status.
     pub(crate) fn has_status(&self) -> bool {
-        self.0.load().first().is_some_and(|key| key.ocsp.is_some())
+        self.keys.load().first().is_some_and(|key| key.ocsp.is_some())
     }
 }
 
@@ -235,14 +227,12 @@ impl ResolvesServerCert for Certificates {
             .and_then(|name| ServerName::try_from(name).ok());
         let names = |key: &CertifiedKey| {
             let Some(host) = &host else { return true };
-            let own = key.cert.first().map(ParsedCertificate::try_from);
-            own.and_then(Result::ok)
-                .is_some_and(|own| rustls::client::verify_server_name(&own, host).is_ok())
+            key.cert.first().is_some_and(|own| verify_host(own, host).is_ok())
         };
         let suits = |key: &&Arc<CertifiedKey>| {
             names(key) && key.key.choose_scheme(hello.signature_schemes()).is_some()
         };
-        let keys = self.0.load();
+        let keys = self.keys.load();
         let found = keys.iter().find(suits);
         found.or_else(|| keys.first()).cloned()
     }
@@ -250,13 +240,13 @@ impl ResolvesServerCert for Certificates {
 
 impl ResolvesClientCert for Certificates {
     fn resolve(&self, _: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let keys = self.0.load();
+        let keys = self.keys.load();
         let found = keys.iter().find(|key| key.key.choose_scheme(schemes).is_some());
         found.cloned()
     }
 
     fn has_certs(&self) -> bool {
-        !self.0.load().is_empty()
+        !self.keys.load().is_empty()
     }
 }
 
@@ -298,79 +288,16 @@ pub(crate) fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&Peer>) -> boo
 impl Endpoint {
     /// Reads the files of `tls`. Connections between servers always ask for a certificate.
     fn new(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
-        let provider = Arc::new(provider(tls));
-        let count = tls.certificates.len();
-        let mut keys = Vec::new();
-        for (at, pair) in tls.certificates.iter().enumerate() {
-            let which = if tls.is_list {
-                format!(" {}/{count}", at + 1)
-            } else {
-                String::new()
-            };
-            let key = files::key_pair(pair, &provider);
-            keys.push(key.map_err(|text| format!("error parsing X509 certificate/key pair{which}: {text}"))?);
-        }
-        let verifies = tls.verify || is_for_servers;
-        // A file that is named must be right, whether it is needed or not.
-        let authorities = if verifies || tls.ca_file.is_some() {
-            Some(Arc::new(Authorities::new(tls.ca_file.as_deref(), &provider)?))
-        } else {
-            None
-        };
-        let own = authorities.as_deref().map_or(&[][..], Authorities::own);
-        let now = clock::wall().0 / 1_000_000_000;
-        let pairs = tls.certificates.iter().zip(&keys);
-        let doubts = pairs.flat_map(|(pair, key)| files::doubts(&pair.cert_file, &key.cert, own, now));
-        let doubts = doubts.collect();
-        let first = keys.first().and_then(|key| key.cert.first());
-        let expires = first.and_then(peer::expiry);
-        let certificates = Arc::new(Certificates(ArcSwap::from_pointee(keys)));
-        let versions: &[&SupportedProtocolVersion] = if tls.only_tls13 {
-            &[&TLS13]
-        } else {
-            &[&TLS13, &TLS12]
-        };
-        let server = |authorities: Option<&Arc<Authorities>>| {
-            let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-                .with_protocol_versions(versions)
-                .map_err(|e| e.to_string())?;
-            let builder = match authorities {
-                Some(authorities) => builder.with_client_cert_verifier(Arc::clone(authorities) as _),
-                None => builder.with_no_client_auth(),
-            };
-            let mut config = builder.with_cert_resolver(Arc::clone(&certificates) as _);
-            // Clients rarely come back soon enough for old sessions to be worth their memory.
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-            config.ignore_client_order = true;
-            Ok::<_, String>(Arc::new(config))
-        };
-        let client = || {
-            let verifier: Arc<dyn ServerCertVerifier> = match &authorities {
-                Some(authorities) if !tls.insecure => Arc::clone(authorities) as _,
-                _ => Arc::new(AcceptAll(Arc::clone(&provider))),
-            };
-            let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-                .with_protocol_versions(versions)
-                .map_err(|e| e.to_string())?
-                .dangerous()
-                .with_custom_certificate_verifier(verifier)
-                .with_client_cert_resolver(Arc::clone(&certificates) as _);
-            // A resumed session skips verification, and would outlive the certificates.
-            config.resumption = Resumption::disabled();
-            Ok::<_, String>(Arc::new(config))
-        };
         Ok(Self {
-            server: server(authorities.as_ref().filter(|_| verifies))?,
-            monitoring: server(None)?,
-            client: is_for_servers.then(client).transpose()?,
-            expires,
-            doubts,
             options: tls.clone(),
-            authorities,
-            certificates,
-            guard: OnceLock::new(),
+            material: ArcSwap::from_pointee(Material::load(tls, is_for_servers)?),
+            changes: Mutex::default(),
         })
+    }
+
+    /// The certificates, keys and authorities in force.
+    pub(crate) fn material(&self) -> Arc<Material> {
+        self.material.load_full()
     }
 
     /// For a leaf node that connects to its hub.
@@ -379,6 +306,12 @@ impl Endpoint {
     /// Which file cannot be used and why.
     pub(crate) fn of_client(tls: &Tls) -> Result<Self, String> {
         Self::new(tls, true)
+    }
+
+    fn warn(&self) {
+        for doubt in &self.material().doubts {
+            tracing::warn!("{doubt}");
+        }
     }
 
     /// How long a handshake may take.
@@ -391,11 +324,6 @@ impl Endpoint {
         passes_pins(&self.options.pinned, peer)
     }
 
-    /// Certificates of all authorities that are accepted.
-    pub(crate) fn known(&self) -> &[CertificateDer<'static>] {
-        self.authorities.as_deref().map_or(&[][..], Authorities::known)
-    }
-
     /// Checks that the certificates which the other side of `session` has shown are not revoked, if that is configured.
     ///
     /// # Errors
@@ -405,10 +333,11 @@ impl Endpoint {
         shown: Option<&[CertificateDer<'static>]>,
         is_server: bool,
     ) -> Result<(), &'static str> {
-        match self.guard.get() {
+        let material = self.material();
+        match material.guard.get() {
             Some(guard) => {
                 // The verified chain counts: a peer may also show a copy of a revoked issuer that names no responder.
-                let known = self.authorities.as_ref().zip(shown);
+                let known = material.authorities.as_ref().zip(shown);
                 let chain = known.and_then(|(authorities, shown)| authorities.chain(shown, is_server));
                 guard.check(&chain.unwrap_or_default(), is_server).await
             }
@@ -419,7 +348,8 @@ impl Endpoint {
 
     /// The shown certificates, with that of the authority behind them if `ca_file` has it.
     pub(crate) fn chain(&self, mut shown: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
-        let own = self.authorities.as_deref().map_or(&[][..], Authorities::own);
+        let material = self.material();
+        let own = material.authorities.as_deref().map_or(&[][..], Authorities::own);
         let issuer = shown.last().and_then(|last| peer::issuer(last, own));
         shown.extend(issuer.cloned());
         shown
@@ -430,7 +360,7 @@ impl Endpoint {
     /// # Errors
     /// [`Failure`]; the connection is of no use then.
     pub(crate) async fn accept(&self, stream: &TcpStream, early: &[u8]) -> Result<Session, Failure> {
-        let session = ServerConnection::new(Arc::clone(&self.server));
+        let session = ServerConnection::new(Arc::clone(&self.material().server));
         self.shake(stream.into(), session.map(Connection::from), early)
             .await
     }
@@ -449,8 +379,8 @@ impl Endpoint {
     /// As [`Self::accept`].
     pub(crate) async fn connect_by(&self, raw: Raw<'_>, host: &str) -> Result<Session, Failure> {
         let wrong = || rustls::Error::General(format!("{host:?} is no name of a server"));
-        let session = match (&self.client, ServerName::try_from(host.to_owned())) {
-            (Some(config), Ok(name)) => ClientConnection::new(Arc::clone(config), name),
+        let session = match (self.material().client.clone(), server_name(host)) {
+            (Some(config), Some(name)) => ClientConnection::new(config, name),
             _ => Err(wrong()),
         };
         self.shake(raw, session.map(Connection::from), &[]).await

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use data_encoding::HEXLOWER;
 use natterjack_auth::{Attribute, CertificateNames};
+use natterjack_tls::attribute_text;
 use rustls::pki_types::CertificateDer;
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
@@ -90,7 +91,8 @@ fn subject(name: &X509Name<'_>) -> Vec<Vec<Attribute>> {
     let parts = name.iter().map(|part| {
         let attributes = part.iter().map(|attribute| Attribute {
             oid: attribute.attr_type().to_id_string(),
-            value: attribute.as_str().unwrap_or_default().to_owned(),
+            value: attribute_text(attribute.attr_value().tag().0, attribute.attr_value().data)
+                .unwrap_or_default(),
         });
         attributes.collect()
     });

@@ -69,6 +69,15 @@ pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
     blocks
 }
 
+/// Whether `file` has a block that is cut off or damaged.
+pub(super) fn is_incomplete(file: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(file);
+    let begun = text
+        .lines()
+        .filter(|line| line.trim_ascii().starts_with("-----BEGIN"));
+    begun.count() != blocks(file).len()
+}
+
 /// Reason why `path` holds no block, for people: mostly the form of the file is wrong.
 pub(super) fn why_none(path: &str, file: &[u8]) -> String {
     match file {

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::pki_types::ServerName;
+use natterjack_tls::server_name;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -20,7 +20,7 @@ impl Endpoint {
     /// # Errors
     /// When it fails, takes too long, or shows a certificate that is not among those pinned.
     pub(crate) async fn accept_stream(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let acceptor = TlsAcceptor::from(Arc::clone(&self.server));
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.material().server));
         let done = timeout(self.timeout(), acceptor.accept(stream)).await;
         self.admit(done.map_err(late)??.into()).await
     }
@@ -34,10 +34,10 @@ impl Endpoint {
         stream: TcpStream,
         host: &str,
     ) -> io::Result<TlsStream<TcpStream>> {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let config = self.client.as_ref();
+        let name = server_name(host).ok_or_else(|| io::Error::other("invalid server name"))?;
+        let config = self.material().client.clone();
         let config = config.ok_or_else(|| io::Error::other("no server is connected to by this block"))?;
-        let connector = TlsConnector::from(Arc::clone(config));
+        let connector = TlsConnector::from(config);
         let done = timeout(self.timeout(), connector.connect(name, stream)).await;
         self.admit(done.map_err(late)??.into()).await
     }

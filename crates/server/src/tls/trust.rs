@@ -1,15 +1,17 @@
 //! Loads the trusted certificates of a `tls` block, and notes refused ones for the log. The rules are in `natterjack-tls`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use natterjack_tls::{Purpose, Verifier};
+use natterjack_tls::{Purpose, Verifier, verify_tls12_signature, verify_tls13_signature};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::peer::note_refused;
+use super::passes_pins;
+use super::peer::{Peer, note_refused};
 
 /// Trusted certificates; verifies clients and servers against them.
 #[derive(Debug)]
@@ -109,7 +111,17 @@ impl ClientCertVerifier for Authorities {
     }
 }
 
-impl ServerCertVerifier for Authorities {
+/// Verifies servers that this one connects to.
+#[derive(Debug)]
+pub(super) struct ServerVerifier {
+    /// `None` accepts every certificate, as `insecure` asks for.
+    pub(super) authorities: Option<Arc<Authorities>>,
+    /// Pins for connections whose handshake this server does not drive itself.
+    pub(super) pinned: BTreeSet<String>,
+    pub(super) provider: Arc<CryptoProvider>,
+}
+
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -118,48 +130,15 @@ impl ServerCertVerifier for Authorities {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verdict = self
-            .verifier
-            .verify_server_cert(end_entity, intermediates, name, ocsp, now);
-        verdict.inspect_err(|_| note_refused(end_entity))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls12_signature(&self.verifier, message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ServerCertVerifier::verify_tls13_signature(&self.verifier, message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ServerCertVerifier::supported_verify_schemes(&self.verifier)
-    }
-}
-
-/// Accepts every server, as `insecure` asks for.
-#[derive(Debug)]
-pub(super) struct AcceptAll(pub(super) Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAll {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+        if let Some(authorities) = &self.authorities {
+            let verdict = authorities
+                .verifier
+                .verify_server_cert(end_entity, intermediates, name, ocsp, now);
+            verdict.inspect_err(|_| note_refused(end_entity))?;
+        }
+        if !passes_pins(&self.pinned, Peer::new(std::slice::from_ref(end_entity)).as_ref()) {
+            return Err(Error::General("certificate not pinned".into()));
+        }
         Ok(ServerCertVerified::assertion())
     }
 
@@ -169,7 +148,7 @@ impl ServerCertVerifier for AcceptAll {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
+        let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
@@ -179,11 +158,13 @@ impl ServerCertVerifier for AcceptAll {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
+        let algorithms = &self.provider.signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }

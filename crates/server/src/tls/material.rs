@@ -1,0 +1,160 @@
+//! The rustls configurations made from the files of a `tls` block. They are replaced together when the files change.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use natterjack_config::Tls;
+use rustls::client::Resumption;
+use rustls::pki_types::CertificateDer;
+use rustls::server::NoServerSessionStorage;
+use rustls::version::{TLS12, TLS13};
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
+
+use super::renewal::{Fingerprint, fingerprint};
+use super::trust::{Authorities, ServerVerifier};
+use super::{Certificates, files, peer, provider};
+use crate::clock;
+use crate::ocsp::peer::Guard;
+
+/// Certificates, keys and authorities of a `tls` block, as rustls configurations.
+#[derive(Debug)]
+pub(crate) struct Material {
+    pub(super) server: Arc<ServerConfig>,
+    /// For monitoring, which asks for no client certificate.
+    pub(crate) monitoring: Arc<ServerConfig>,
+    /// For servers that are connected to.
+    pub(super) client: Option<Arc<ClientConfig>>,
+    /// The same for the HTTP client; its verifier also checks the pins.
+    pub(crate) http: Option<ClientConfig>,
+    /// When the server's certificate expires, seconds since 1970.
+    pub(crate) expires: Option<i64>,
+    /// Faults that will trouble clients although the files can be used.
+    pub(super) doubts: Vec<String>,
+    /// Authorities whose certificates are accepted, where any are asked for.
+    pub(super) authorities: Option<Arc<Authorities>>,
+    /// Certificates of this server.
+    pub(crate) certificates: Arc<Certificates>,
+    /// Checks that certificates of others are not revoked, where that is asked for.
+    pub(crate) guard: OnceLock<Guard>,
+    /// Hash of the files, taken before they were loaded so that no change is missed.
+    pub(super) fingerprint: Fingerprint,
+}
+
+impl Material {
+    /// Reads the files of `tls`. Connections between servers always ask for a certificate.
+    pub(super) fn load(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
+        let fingerprint = fingerprint(tls);
+        let provider = Arc::new(provider(tls));
+        let count = tls.certificates.len();
+        let mut keys = Vec::new();
+        for (at, pair) in tls.certificates.iter().enumerate() {
+            let which = if tls.is_list {
+                format!(" {}/{count}", at + 1)
+            } else {
+                String::new()
+            };
+            let key = files::key_pair(pair, &provider);
+            keys.push(key.map_err(|text| format!("error parsing X509 certificate/key pair{which}: {text}"))?);
+        }
+        let verifies = tls.verify || is_for_servers;
+        // A file that is named must be right, whether it is needed or not.
+        let authorities = if verifies || tls.ca_file.is_some() {
+            Some(Arc::new(Authorities::new(tls.ca_file.as_deref(), &provider)?))
+        } else {
+            None
+        };
+        let own = authorities.as_deref().map_or(&[][..], Authorities::own);
+        let now = clock::wall().0 / 1_000_000_000;
+        let pairs = tls.certificates.iter().zip(&keys);
+        let doubts = pairs.flat_map(|(pair, key)| files::doubts(&pair.cert_file, &key.cert, own, now));
+        let doubts = doubts.collect();
+        let first = keys.first().and_then(|key| key.cert.first());
+        let expires = first.and_then(peer::expiry);
+        let certificates = Arc::new(Certificates {
+            keys: ArcSwap::from_pointee(keys),
+            is_replaced: AtomicBool::new(false),
+        });
+        let server = |authorities| server_config(tls, &certificates, authorities);
+        let client = |pinned| {
+            let authorities = authorities.clone().filter(|_| !tls.insecure);
+            let provider = Arc::clone(&provider);
+            let verifier = ServerVerifier {
+                authorities,
+                pinned,
+                provider,
+            };
+            is_for_servers
+                .then(|| client_config(tls, &certificates, verifier))
+                .transpose()
+        };
+        Ok(Self {
+            server: server(authorities.clone().filter(|_| verifies))?,
+            monitoring: server(None)?,
+            client: client(BTreeSet::new())?.map(Arc::new),
+            http: client(tls.pinned.clone())?,
+            expires,
+            doubts,
+            authorities,
+            certificates,
+            guard: OnceLock::new(),
+            fingerprint,
+        })
+    }
+
+    /// Certificates of all authorities that are accepted.
+    pub(crate) fn known(&self) -> &[CertificateDer<'static>] {
+        self.authorities.as_deref().map_or(&[][..], Authorities::known)
+    }
+}
+
+impl Drop for Material {
+    fn drop(&mut self) {
+        // Open connections may keep the certificates alive.
+        self.certificates.is_replaced.store(true, Ordering::Relaxed);
+    }
+}
+
+fn versions(tls: &Tls) -> Vec<&'static SupportedProtocolVersion> {
+    if tls.only_tls13 {
+        vec![&TLS13]
+    } else {
+        vec![&TLS13, &TLS12]
+    }
+}
+
+fn server_config(
+    tls: &Tls,
+    certificates: &Arc<Certificates>,
+    authorities: Option<Arc<Authorities>>,
+) -> Result<Arc<ServerConfig>, String> {
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider(tls)))
+        .with_protocol_versions(&versions(tls))
+        .map_err(|e| e.to_string())?;
+    let builder = match authorities {
+        Some(authorities) => builder.with_client_cert_verifier(authorities),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::clone(certificates) as _);
+    // A resumed session skips verification, and would outlive the certificates.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config.ignore_client_order = true;
+    Ok(Arc::new(config))
+}
+
+fn client_config(
+    tls: &Tls,
+    certificates: &Arc<Certificates>,
+    verifier: ServerVerifier,
+) -> Result<ClientConfig, String> {
+    let mut config = ClientConfig::builder_with_provider(Arc::clone(&verifier.provider))
+        .with_protocol_versions(&versions(tls))
+        .map_err(|e| e.to_string())?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_client_cert_resolver(Arc::clone(certificates) as _);
+    config.resumption = Resumption::disabled();
+    Ok(config)
+}

@@ -1,0 +1,232 @@
+//! Picks up changed certificate, key and CA files without a signal. Never reads the configuration file.
+//!
+//! The files' content is polled, which also sees a swapped symlink and works on network file systems. Each `tls` block is
+//! renewed on its own, and only when its files are usable together.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use natterjack_config::Tls;
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use tokio::task::spawn_blocking;
+
+use super::{Endpoint, WebSocketPort, pem};
+use crate::configuration::read_bytes;
+use crate::ocsp::staple::Watch;
+use crate::server::Server;
+use crate::{clock, ocsp};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Polls between attempts with the same files: the cause of a failure may be an OCSP responder that is down.
+const RETRY_POLLS: u64 = 30;
+
+/// A hash of the content of a block's files.
+pub(super) type Fingerprint = [u8; 32];
+
+fn paths(tls: &Tls) -> impl Iterator<Item = &str> {
+    let pairs = tls.certificates.iter();
+    let files = pairs.flat_map(|pair| [&pair.cert_file, &pair.key_file]);
+    files.chain(&tls.ca_file).map(String::as_str)
+}
+
+/// Reads a regular file. A pipe would block, or lose its content.
+fn read_regular(path: &str) -> Result<Vec<u8>, String> {
+    if std::fs::metadata(path).is_ok_and(|file| !file.is_file()) {
+        return Err(format!("{path} is not a regular file"));
+    }
+    read_bytes(path)
+}
+
+pub(super) fn fingerprint(tls: &Tls) -> Fingerprint {
+    let mut all = Sha256::new();
+    for path in paths(tls) {
+        all.update(Sha256::digest(read_regular(path).unwrap_or_default()));
+    }
+    all.finalize().into()
+}
+
+/// Decides when changed files are loaded.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    seen: Fingerprint,
+    /// Polls since `seen` changed.
+    polls: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Attempt {
+    First,
+    Retry,
+}
+
+impl Changes {
+    /// Files are loaded once two polls agree, so that a writer can finish all of them.
+    fn poll(&mut self, loaded: Fingerprint, found: Fingerprint) -> Option<Attempt> {
+        self.polls = if found == self.seen { self.polls + 1 } else { 0 };
+        self.seen = found;
+        match self.polls {
+            _ if found == loaded => None,
+            1 => Some(Attempt::First),
+            polls => (polls % RETRY_POLLS == 1).then_some(Attempt::Retry),
+        }
+    }
+}
+
+/// The `tls` blocks of leaf node remotes that were dialled since the last reload.
+#[derive(Debug, Default)]
+pub(crate) struct Remotes(Mutex<Vec<Arc<Endpoint>>>);
+
+impl Remotes {
+    /// Makes each remote read its files again when it next connects.
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+}
+
+/// The TLS of a leaf node remote, loaded at its first use and renewed from then on.
+///
+/// # Errors
+/// Which file cannot be used and why.
+pub(crate) fn remote(server: &Arc<Server>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
+    let mut remotes = server.remote_tls.0.lock();
+    if let Some(known) = remotes.iter().find(|known| known.options == *tls) {
+        return Ok(Arc::clone(known));
+    }
+    let endpoint = Arc::new(Endpoint::of_client(tls)?);
+    ocsp::peer::protect(server, "Leafnode", &endpoint);
+    remotes.push(Arc::clone(&endpoint));
+    Ok(endpoint)
+}
+
+/// Watches the files of all `tls` blocks until the server is gone.
+pub(crate) fn start(server: &Arc<Server>) {
+    let server: Weak<Server> = Arc::downgrade(server);
+    tokio::spawn(async move {
+        loop {
+            clock::pause(POLL_INTERVAL).await;
+            let Some(server) = server.upgrade() else { return };
+            poll_all(&server).await;
+        }
+    });
+}
+
+/// The use of a block, which decides about OCSP.
+#[derive(Debug, Clone, Copy)]
+enum Role {
+    /// With nats-server's name for the kind of connection.
+    Port(&'static str),
+    Remote,
+    Resolver,
+}
+
+async fn poll_all(server: &Arc<Server>) {
+    let clients = Arc::clone(&server.live.load().tls);
+    let websocket = clients.websocket.as_ref().and_then(WebSocketPort::endpoint);
+    for endpoint in [clients.endpoint.as_ref(), clients.mqtt.as_ref(), websocket]
+        .into_iter()
+        .flatten()
+    {
+        poll(server, Role::Port("Client"), endpoint).await;
+    }
+    let mut others = Vec::new();
+    let mut add = |role, endpoint: Option<Arc<Endpoint>>| others.extend(endpoint.map(|one| (role, one)));
+    add(
+        Role::Port("Router"),
+        server.cluster.get().and_then(|cluster| cluster.tls.load_full()),
+    );
+    add(
+        Role::Port("Leafnode"),
+        server.leafnodes.get().and_then(|leafs| leafs.tls.load_full()),
+    );
+    add(Role::Resolver, server.resolver_tls.load_full());
+    if let Some(gateways) = server.gateways.get().map(|gateways| gateways.tls.load_full()) {
+        let all = gateways.all.iter().chain(gateways.to.values());
+        others.extend(all.map(|one| (Role::Port("Gateway"), Arc::clone(one))));
+    }
+    others.extend(
+        server
+            .remote_tls
+            .0
+            .lock()
+            .iter()
+            .map(|one| (Role::Remote, Arc::clone(one))),
+    );
+    for (role, endpoint) in others {
+        poll(server, role, &endpoint).await;
+    }
+}
+
+async fn poll(server: &Arc<Server>, role: Role, endpoint: &Endpoint) {
+    let tls = endpoint.options.clone();
+    let Ok(found) = spawn_blocking(move || fingerprint(&tls)).await else {
+        return;
+    };
+    let loaded = endpoint.material().fingerprint;
+    let Some(attempt) = endpoint.changes.lock().poll(loaded, found) else {
+        return;
+    };
+    let files = paths(&endpoint.options).collect::<Vec<_>>().join(", ");
+    match renew(server, role, endpoint, found).await {
+        Ok(true) => tracing::info!("Reloaded changed TLS files ({files})"),
+        Err(why) if attempt == Attempt::First => {
+            tracing::error!("Changed TLS files cannot be used, keeping the previous ones: {why}");
+        }
+        Ok(false) | Err(_) => {}
+    }
+}
+
+/// Loads the files, unless they change meanwhile.
+fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option<Endpoint>, String> {
+    for path in paths(tls) {
+        // A start skips such a block, but here it would drop an authority or issuer that is in use.
+        if pem::is_incomplete(&read_regular(path)?) {
+            return Err(format!("{path} has an incomplete PEM block"));
+        }
+    }
+    let fresh = Endpoint::new(tls, is_for_servers)?;
+    Ok((fresh.material().fingerprint == expected && fingerprint(tls) == expected).then_some(fresh))
+}
+
+/// Returns whether the files are in force now.
+async fn renew(
+    server: &Arc<Server>,
+    role: Role,
+    endpoint: &Endpoint,
+    expected: Fingerprint,
+) -> Result<bool, String> {
+    let (tls, is_for_servers) = (endpoint.options.clone(), endpoint.material().client.is_some());
+    let loaded = spawn_blocking(move || load(&tls, is_for_servers, expected)).await;
+    let Some(fresh) = loaded.map_err(|error| error.to_string())?? else {
+        return Ok(false);
+    };
+    let mut staple = None;
+    match role {
+        Role::Port(kind) => {
+            let live = server.live.load_full();
+            staple = Watch::new(&live.tls.encryption.ocsp, &live.options, kind, &fresh).await?;
+            ocsp::peer::protect(server, kind, &fresh);
+        }
+        Role::Remote => ocsp::peer::protect(server, "Leafnode", &fresh),
+        Role::Resolver => {}
+    }
+    fresh.warn();
+    endpoint.material.store(fresh.material());
+    ocsp::staple::watch(server, staple.into_iter().collect());
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_loaded_once_they_have_settled() {
+        let mut changes = Changes::default();
+        let mut poll = |found| changes.poll([1; 32], [found; 32]);
+        assert_eq!([1, 1, 2, 3].map(&mut poll), [None, None, None, None]);
+        assert_eq!(poll(3), Some(Attempt::First));
+        let later: Vec<_> = (0..RETRY_POLLS).filter_map(|_| poll(3)).collect();
+        assert_eq!(later, [Attempt::Retry]);
+    }
+}

@@ -12,6 +12,7 @@ mod outages;
 mod repairs;
 mod replicas;
 mod rescue;
+mod restart_health;
 mod restarts;
 #[cfg(target_os = "linux")]
 mod stalled_cluster;

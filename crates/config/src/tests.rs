@@ -162,6 +162,21 @@ fn values_arrive() {
 }
 
 #[test]
+fn the_election_timeout_has_bounds() {
+    let read = |value: &str| {
+        let mut settings = Settings::default();
+        let text = format!("cluster {{ port: 6222, election_timeout: \"{value}\" }}");
+        settings.load(&text, "m.conf", &mut NoSource).ok()?;
+        Some(settings.cluster?.election_timeout_ns)
+    };
+    assert_eq!(read("1s"), Some(1_000_000_000));
+    assert_eq!(read("1m"), Some(60_000_000_000));
+    for refused in ["999ms", "61s", "-5s", "soon"] {
+        assert_eq!(read(refused), None, "{refused}");
+    }
+}
+
+#[test]
 fn cluster_sections() {
     let read = |text: &str| {
         let mut settings = Settings::default();

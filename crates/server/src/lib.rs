@@ -15,6 +15,7 @@ mod clock;
 mod configuration;
 mod conn;
 mod descriptors;
+mod dial;
 mod ended;
 mod fsck;
 mod gateway;

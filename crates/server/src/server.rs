@@ -374,7 +374,11 @@ impl Server {
         }
         for conn in self.connections() {
             if conn.informed.load(Ordering::Relaxed) {
-                conn.inform(&self.info_for(&conn, true));
+                let mut info = self.info_for(&conn, true);
+                // These belong only in the answer to CONNECT.
+                (info.connect_info, info.acc_is_sys) = (false, false);
+                info.remote_account.clear();
+                conn.inform(&info);
             }
         }
     }

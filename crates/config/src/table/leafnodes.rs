@@ -110,8 +110,8 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
         },
         Key {
             names: &["dial_timeout"],
-            default: "\"1s\"",
-            example: "\"5s\"",
+            default: "\"5s\"",
+            example: "\"10s\"",
             reload: RESTART,
             about: "How long it may take to reach a hub.",
             read: |key, value, leafs, f| set(&mut leafs.dial_timeout_ns, positive(f.duration(key, value))),
@@ -270,7 +270,7 @@ pub(crate) static REMOTE: Section<Remote> = Section {
         },
         Key {
             names: &["first_info_timeout"],
-            default: "\"1s\"",
+            default: "\"3s\"",
             example: "\"5s\"",
             reload: REMOTE_RESTART,
             about: "How long the hub may take to say who it is.",

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_config::cluster::RouteUrl;
+use rand::seq::SliceRandom as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Gateways;
 use super::outbound;
+use crate::dial::{self, CONNECT_TIMEOUT};
 use crate::server::Server;
 use crate::server_link::worded;
 
-/// Longest wait for a connection.
-const DIAL_MAX: Duration = Duration::from_secs(1);
 /// Delay between attempts, plus up to [`JITTER_MS`], so that servers do not reconnect at the same moment.
 const PAUSE: Duration = Duration::from_secs(1);
 const JITTER_MS: u64 = 100;
@@ -29,8 +29,7 @@ pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: 
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.known.lock().servers(&cluster);
         // Servers of this cluster do not all connect to the same one.
-        let count = urls.len().max(1) as u64;
-        urls.rotate_left(usize::try_from(rand::random::<u64>() % count).unwrap_or(0));
+        urls.shuffle(&mut rand::rng());
         let is_reported = failed == 0 || (failed + 1).is_multiple_of(REPORTS);
         let mut was_connected = false;
         for url in urls {
@@ -40,7 +39,7 @@ pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: 
                 number: failed + 1,
                 is_configured,
             };
-            if let Some(stream) = attempt.connect(is_reported).await {
+            if let Some(stream) = attempt.connect(&gateways, is_reported).await {
                 was_connected = outbound::serve(&server, &gateways, stream, &cluster, &url).await;
                 break;
             }
@@ -68,6 +67,18 @@ pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: 
     }
 }
 
+/// Connects to any address of `host_port` but this server's own.
+async fn connect(gateways: &Gateways, host_port: &str) -> std::io::Result<TcpStream> {
+    let mut addresses = dial::resolve(host_port).await?;
+    if let Some(listener) = gateways.listening.get() {
+        addresses.retain(|address| !dial::is_own(*address, *listener));
+    }
+    if addresses.is_empty() {
+        return Err(std::io::Error::other("the address is this server's own"));
+    }
+    dial::connect_any(addresses, CONNECT_TIMEOUT).await
+}
+
 /// One attempt to reach a server of another cluster.
 struct Attempt<'a> {
     cluster: &'a str,
@@ -77,7 +88,7 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    async fn connect(&self, is_reported: bool) -> Option<TcpStream> {
+    async fn connect(&self, gateways: &Gateways, is_reported: bool) -> Option<TcpStream> {
         let (cluster, address, number) = (self.cluster, self.url.address(), self.number);
         let kind = if self.is_configured {
             "explicit"
@@ -90,10 +101,9 @@ impl Attempt<'_> {
         } else {
             tracing::debug!("Connecting {what}");
         }
-        let why = match timeout(DIAL_MAX, TcpStream::connect(&address)).await {
-            Ok(Ok(stream)) => return Some(stream),
-            Ok(Err(error)) => worded(&error),
-            Err(_) => "i/o timeout".to_owned(),
+        let why = match connect(gateways, &address).await {
+            Ok(stream) => return Some(stream),
+            Err(error) => worded(&error),
         };
         if is_reported {
             tracing::error!("Error connecting {what}: dial tcp {address}: {why}");

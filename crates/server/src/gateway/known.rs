@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::gateways::Remote;
 
+use crate::dial::TlsNames;
+
 /// Most clusters remembered.
 const CLUSTERS_MAX: usize = 256;
 /// Most servers remembered per cluster.
@@ -29,6 +31,7 @@ pub(super) struct Known {
     /// Gateway addresses of the other servers of this cluster, by server id.
     own: BTreeMap<String, String>,
     others: BTreeMap<String, Cluster>,
+    pub(super) tls_names: TlsNames,
 }
 
 impl Known {
@@ -43,6 +46,7 @@ impl Known {
             own_name: own_name.to_owned(),
             own: BTreeMap::new(),
             others,
+            tls_names: TlsNames::default(),
         }
     }
 
@@ -107,12 +111,11 @@ impl Known {
         servers
     }
 
-    /// Host name to check certificates of `cluster` against when a server is known by IP address only.
-    pub(super) fn host_name(&self, cluster: &str) -> Option<String> {
-        let known = self.others.get(cluster)?;
-        let mut hosts = known.configured.iter().map(|url| &url.host);
-        let is_name = |host: &&String| host.parse::<std::net::IpAddr>().is_err();
-        hosts.find(is_name).cloned()
+    /// Expected certificate name of the server of `cluster` at `url`.
+    pub(super) fn certified_name(&self, cluster: &str, url: &RouteUrl) -> String {
+        let configured = self.others.get(cluster).map(|known| known.configured.as_slice());
+        self.tls_names
+            .choose(&url.host, url.port, configured.unwrap_or_default())
     }
 
     /// Marks `cluster` as dialled by a task, or not; returns whether that changed.

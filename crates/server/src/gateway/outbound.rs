@@ -111,10 +111,9 @@ async fn shake(
     let options = &gateways.options;
     let tls = gateways.tls.load_full();
     let endpoint = tls.of_cluster(cluster);
-    let name = gateways.known.lock().host_name(cluster);
-    let is_address = url.host.parse::<std::net::IpAddr>().is_ok();
-    let host = name.filter(|_| is_address).unwrap_or_else(|| url.host.clone());
-    Gateways::encrypt(link, endpoint, Some(&host)).await?;
+    let host = gateways.known.lock().certified_name(cluster, url);
+    let encrypted = Gateways::encrypt(link, endpoint, Some(&host)).await;
+    encrypted.inspect_err(|_| gateways.known.lock().tls_names.reject(url))?;
     let deadline = clock::mono() + options.auth_timeout_ns;
     let late = Refused::saying("Authentication Timeout", CloseReason::AuthenticationTimeout);
     let info = loop {

@@ -9,7 +9,6 @@ use natterjack_config::cluster::RouteUrl;
 use natterjack_config::leafnodes::{Proxy, Remote};
 use natterjack_config::tls::Tls;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -19,6 +18,7 @@ use super::task::{self, Discovered, opened};
 use super::websocket::tunnel;
 use crate::clock;
 use crate::conn::io::Io;
+use crate::dial::{self, TlsNames};
 use crate::login::revalidate::Watch;
 use crate::server::Server;
 use crate::server_link::worded;
@@ -84,6 +84,7 @@ impl Urls {
 /// Keeps a connection to the hub of `remote` open until the server shuts down.
 pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
+    let tls_names = TlsNames::default();
     let mut failed = 0;
     let mut absence = Absence::default();
     loop {
@@ -95,6 +96,7 @@ pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Rem
             leafs: &leafs,
             remote: &remote,
             urls: &urls,
+            tls_names: &tls_names,
             absence: &mut absence,
         };
         let reached = attempt.run(&url).await;
@@ -151,12 +153,10 @@ impl Absence {
     }
 }
 
-/// Connects to `address` within `wait_ns` nanoseconds.
+/// Connects to `address`, waiting up to `wait_ns` nanoseconds for each of its IP addresses.
 async fn reach(address: &str, wait_ns: u64) -> Result<(Io, SocketAddr), String> {
-    let stream = timeout(Duration::from_nanos(wait_ns), TcpStream::connect(address)).await;
-    let stream = stream
-        .map_err(|_| format!("dial tcp {address}: i/o timeout"))?
-        .map_err(|error| format!("dial tcp {address}: {}", worded(&error)))?;
+    let stream = dial::connect(address, Duration::from_nanos(wait_ns)).await;
+    let stream = stream.map_err(|error| format!("dial tcp {address}: {}", worded(&error)))?;
     let peer = stream.peer_addr().map_err(|error| error.to_string())?;
     let _unsupported = stream.set_nodelay(true);
     Ok((Io::tcp(stream), peer))
@@ -195,6 +195,7 @@ struct Attempt<'a> {
     leafs: &'a Arc<LeafNodes>,
     remote: &'a Remote,
     urls: &'a Arc<Mutex<Urls>>,
+    tls_names: &'a TlsNames,
     absence: &'a mut Absence,
 }
 
@@ -230,6 +231,7 @@ impl Attempt<'_> {
             server,
             remote,
             url,
+            tls_names: self.tls_names,
             account: &account,
             link: &mut link,
             usual_compression: &self.leafs.options.compression,

@@ -1,6 +1,5 @@
 //! The leaf node's side of the handshake with a hub: the hub's INFO, TLS, CONNECT, and the hub's permissions.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use crate::account::Account;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::conn::io::s2::Level;
+use crate::dial::TlsNames;
 use crate::router::trace::supports_tracing;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, level};
@@ -35,6 +35,7 @@ pub(super) struct Solicited<'a> {
     pub(super) remote: &'a Remote,
     /// The URL this server dialled.
     pub(super) url: &'a RouteUrl,
+    pub(super) tls_names: &'a TlsNames,
     pub(super) account: &'a Arc<Account>,
     pub(super) link: &'a mut ServerLink,
     /// Compression when the remote does not configure it.
@@ -65,15 +66,6 @@ impl Solicited<'_> {
         self.pause = log_error(&self.link.conn, text).or(self.pause);
     }
 
-    /// The name that the hub's certificate must have: the host of the URL, or a configured name for a discovered IP address.
-    fn host_name(&self) -> &str {
-        let is_name = |url: &&RouteUrl| url.host.parse::<IpAddr>().is_err();
-        if is_name(&self.url) || self.remote.urls.contains(self.url) {
-            return &self.url.host;
-        }
-        &self.remote.urls.iter().find(is_name).unwrap_or(self.url).host
-    }
-
     /// Does the TLS handshake.
     async fn encrypt(&self, is_first: bool) -> Result<(), Refused> {
         let conn = &self.link.conn;
@@ -92,7 +84,13 @@ impl Solicited<'_> {
         let endpoint =
             renewal::remote(self.server, self.remote.tls.as_ref().unwrap_or(&usual)).map_err(failed)?;
         tracing::debug!("{} - Starting TLS leafnode client handshake", conn.label());
-        let session = endpoint.connect_by(conn.io.raw(&stream), self.host_name()).await;
+        let name = self
+            .tls_names
+            .choose(&self.url.host, self.url.port, &self.remote.urls);
+        let session = endpoint.connect_by(conn.io.raw(&stream), &name).await;
+        if session.as_ref().is_err_and(|failure| failure.is_about_name()) {
+            self.tls_names.reject(self.url);
+        }
         let session =
             session.map_err(|failure| failed(failure.text(stream.local_addr().ok(), conn.address)))?;
         conn.io.encrypt(session, is_first);

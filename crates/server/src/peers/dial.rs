@@ -94,11 +94,12 @@ pub(super) struct Opened {
 pub(super) async fn open(peers: &Peers, address: &str, way: Way) -> io::Result<Opened> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+    let port = stream.peer_addr()?.port();
     let stream = shared_port::call(stream).await?;
     let sender = match (peers.endpoint(), &peers.cluster) {
         (Some(tls), Some(cluster)) => {
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-            let name = cluster.certified_name(host.trim_matches(['[', ']']));
+            let name = cluster.certified_name(host.trim_matches(['[', ']']), port);
             begin(tls.connect_stream(stream.into_inner(), &name).await?).await?
         }
         _ => begin(stream).await?,

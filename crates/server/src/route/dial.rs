@@ -1,6 +1,7 @@
 //! Opens routes: accepts other servers, and connects to configured and announced ones until every slot of the pool is
 //! filled.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use natterjack_config::cluster::RouteUrl;
 use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::link::Route;
 use super::members::Slot;
@@ -17,6 +18,7 @@ use super::task::{self, Origin, Reached};
 use super::{Begun, Cluster};
 use crate::clock;
 use crate::conn::CloseReason;
+use crate::dial::{self, CONNECT_TIMEOUT};
 use crate::listen::{Incoming, Listener};
 use crate::peers::shared_port;
 use crate::server::Server;
@@ -24,8 +26,10 @@ use crate::server_link::worded;
 use crate::spawn::contained;
 use crate::unauthenticated::{self, Ports};
 
-/// Longest wait for a connection.
-const DIAL_MAX: Duration = Duration::from_secs(1);
+/// Interval at which a configured name is resolved again for further servers, while one of them is connected.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay before a name that has no address but this server's own is resolved again.
+const OWN_NAME_PAUSE: Duration = Duration::from_secs(3);
 /// Delay between attempts, plus a random part of [`JITTER_MS`], so that two servers do not repeatedly connect to each
 /// other at the same moment.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -101,45 +105,123 @@ pub(super) fn discover(server: &Arc<Server>, cluster: &Arc<Cluster>, info: &Rout
     });
 }
 
-/// Keeps all connections to the server at `url`. Ends if that is this server itself, or an announced one that is gone.
+/// The servers that one URL has led to. A name may stand for several.
+#[derive(Debug, Default)]
+struct Targets {
+    /// Server ids by the address that was dialled.
+    ids: BTreeMap<SocketAddr, String>,
+    resolved_at: Option<Instant>,
+}
+
+impl Targets {
+    /// Addresses of the servers that are connected.
+    fn connected(&self, cluster: &Cluster) -> Vec<SocketAddr> {
+        let connected = self.ids.iter().filter(|(_, id)| cluster.has_route_to(id));
+        connected.map(|(address, _)| *address).collect()
+    }
+
+    /// Returns the next slot to fill, with the address if it belongs to the pool of a connected server.
+    fn next(&self, cluster: &Cluster, url: &RouteUrl, why: &Why) -> Option<(Slot, Option<SocketAddr>)> {
+        let members = cluster.members.lock();
+        let connected = || self.ids.iter().filter(|(_, id)| members.contains(id));
+        let incomplete = connected().find_map(|(address, id)| Some((members.missing(id)?, Some(*address))));
+        if incomplete.is_some() {
+            return incomplete;
+        }
+        let is_stale = self.resolved_at.is_none_or(|at| at.elapsed() >= RESOLVE_INTERVAL);
+        let is_due = connected().next().is_none() || (dial::is_name(&url.host) && is_stale);
+        match why {
+            // An announced server may have been replaced by another one at its address.
+            Why::Gossip { id } if connected().next().is_none() => Some((members.missing(id)?, None)),
+            Why::Gossip { .. } => None,
+            Why::Configured => is_due.then_some((Slot::Pool(0), None)),
+        }
+    }
+
+    /// Connects to `pinned`, or else to an address of `url` that is neither this server nor a connected one. Returns
+    /// `None` if there is no such address.
+    async fn dial(
+        &mut self,
+        cluster: &Cluster,
+        url: &RouteUrl,
+        pinned: Option<SocketAddr>,
+    ) -> std::io::Result<Option<TcpStream>> {
+        let mut addresses = Vec::from_iter(pinned);
+        if pinned.is_none() {
+            let resolved = dial::resolve(&url.address()).await;
+            self.resolved_at = Some(Instant::now());
+            addresses = resolved?;
+            let (connected, listener) = (self.connected(cluster), cluster.listening.get());
+            addresses
+                .retain(|to| !connected.contains(to) && listener.is_none_or(|at| !dial::is_own(*to, *at)));
+        }
+        if addresses.is_empty() {
+            return Ok(None);
+        }
+        tracing::debug!("Trying to connect to route on {}", url.address());
+        let stream = dial::connect_any(addresses, CONNECT_TIMEOUT).await;
+        if let Some(address) = pinned.filter(|_| stream.is_err()) {
+            // The name may lead elsewhere by now.
+            self.ids.remove(&address);
+        }
+        stream.map(Some)
+    }
+
+    /// Records that `address` leads to the server `id`.
+    fn record(&mut self, cluster: &Cluster, address: SocketAddr, id: String) {
+        self.ids.retain(|_, id| cluster.has_route_to(id));
+        if self.ids.insert(address, id).is_none() {
+            // The name's other addresses are tried at once: otherwise its servers could form separate groups.
+            self.resolved_at = None;
+        }
+    }
+
+    /// Closes the routes of a URL that is no longer configured.
+    fn close(&self, cluster: &Cluster) {
+        let is_ours = |route: &Arc<Route>| {
+            route.is_solicited && route.is_configured && self.ids.values().any(|id| *id == route.remote_id)
+        };
+        for route in cluster.routes().into_iter().filter(is_ours) {
+            route.conn.close(CloseReason::RouteRemoved);
+        }
+    }
+}
+
+/// Keeps all connections to the servers at `url`. Ends if that is this server's IP address, or an announced server that
+/// is gone. A configured name is tried forever, since its addresses may change.
 pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteUrl, why: Why) {
-    let mut remote = match &why {
-        Why::Configured => None,
-        Why::Gossip { id } => Some(id.clone()),
-    };
-    let mut failed = 0;
+    let is_configured = why == Why::Configured;
+    let mut targets = Targets::default();
+    let mut failed = 0_u32;
     loop {
-        if why == Why::Configured && !cluster.live.load().routes.contains(&url) {
-            let routes = cluster.routes().into_iter();
-            let is_ours = |route: &Arc<Route>| {
-                route.is_solicited && route.is_configured && Some(&route.remote_id) == remote.as_ref()
-            };
-            routes
-                .filter(is_ours)
-                .for_each(|route| route.conn.close(CloseReason::RouteRemoved));
-            return;
+        if is_configured && !cluster.live.load().routes.contains(&url) {
+            return targets.close(&cluster);
         }
         let begun = cluster.begin_handshake();
-        let slot = match &remote {
-            Some(id) => cluster.members.lock().missing(id),
-            None => Some(Slot::Pool(0)),
-        };
-        let Some(slot) = slot else {
+        let Some((slot, pinned)) = targets.next(&cluster, &url, &why) else {
             let _either = timeout(PAUSE, cluster.changed.notified()).await;
             continue;
         };
         let mut pause = PAUSE;
         let mut retries = cluster.current().connect_retries;
-        let reached = connect(&server, &cluster, &url, slot, why == Why::Configured, begun).await;
+        let reached = match targets.dial(&cluster, &url, pinned).await {
+            Ok(Some(stream)) => handshake(&server, &cluster, stream, &url, slot, is_configured, begun)
+                .await
+                .map(Some),
+            other => other.map(|_| None),
+        };
+        failed = failed.saturating_add(1);
         match reached {
-            Ok(Reached::Oneself) => return,
-            Ok(Reached::Ready(id) | Reached::Known(id)) => {
-                remote = Some(id);
+            Ok(None | Some((_, Reached::Oneself))) if !is_configured || !dial::is_name(&url.host) => return,
+            Ok(None) => (failed, pause) = (0, OWN_NAME_PAUSE),
+            // Reached through NAT or a load balancer. Each such attempt is logged, so they become rare.
+            Ok(Some((_, Reached::Oneself))) => pause = backoff(failed),
+            Ok(Some((address, Reached::Ready(id) | Reached::Known(id)))) => {
+                targets.record(&cluster, address, id);
                 failed = 0;
                 continue;
             }
-            Ok(Reached::Lost) => {
-                failed += 1;
+            Ok(Some((_, Reached::Lost))) => {
                 // The server is there: a reload on either side ends handshakes.
                 retries = retries.max(1);
                 // The other server may have closed it in favour of its own, which is then there at once or not at all.
@@ -147,22 +229,21 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
                     pause = Duration::ZERO;
                 }
             }
-            Err(error) => {
-                failed += 1;
-                if failed == 1 || failed % REPORTS == 0 {
-                    let address = url.address();
-                    tracing::error!(
-                        "Error trying to connect to route (attempt {failed}): dial tcp {address}: {}",
-                        worded(&error)
-                    );
-                }
+            // Further addresses of a name need not have a server, as with `localhost` and IPv6.
+            Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failed = 0,
+            Err(error) if failed == 1 || failed.is_multiple_of(REPORTS) => {
+                let (address, error) = (url.address(), worded(&error));
+                tracing::error!(
+                    "Error trying to connect to route (attempt {failed}): dial tcp {address}: {error}"
+                );
             }
+            Err(_) => {}
         }
-        if why != Why::Configured && failed > retries {
+        if !is_configured && failed > retries {
             return;
         }
         if cluster.current().connect_backoff {
-            pause = PAUSE.saturating_mul(1 << (failed - 1).min(5)).min(PAUSE_MAX);
+            pause = backoff(failed);
         }
         pause += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
         // A connection from that server ends the wait.
@@ -170,20 +251,23 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
     }
 }
 
-async fn connect(
+/// Delay after `failed` attempts, which doubles each time.
+fn backoff(failed: u32) -> Duration {
+    PAUSE
+        .saturating_mul(1 << failed.saturating_sub(1).min(5))
+        .min(PAUSE_MAX)
+}
+
+/// Starts a route on `stream`, and returns its remote address with the outcome of the handshake.
+async fn handshake(
     server: &Arc<Server>,
     cluster: &Arc<Cluster>,
+    stream: TcpStream,
     url: &RouteUrl,
     slot: Slot,
     is_configured: bool,
     begun: Begun,
-) -> std::io::Result<Reached> {
-    let address = url.address();
-    tracing::debug!("Trying to connect to route on {address}");
-    let late = |_| std::io::Error::new(std::io::ErrorKind::TimedOut, "i/o timeout");
-    let stream = timeout(DIAL_MAX, TcpStream::connect(&address))
-        .await
-        .map_err(late)??;
+) -> std::io::Result<(SocketAddr, Reached)> {
     let address = stream.peer_addr()?;
     let (sender, receiver) = oneshot::channel();
     let origin = Origin::Dialled {
@@ -203,5 +287,5 @@ async fn connect(
         ),
         || {},
     );
-    Ok(receiver.await.unwrap_or(Reached::Lost))
+    Ok((address, receiver.await.unwrap_or(Reached::Lost)))
 }

@@ -31,6 +31,7 @@ use tokio::sync::Notify;
 use crate::account::Account;
 use crate::clock;
 use crate::conn::CloseReason;
+use crate::dial::TlsNames;
 use crate::listen;
 use crate::server::Server;
 use crate::server_link::say;
@@ -85,7 +86,8 @@ struct Begun {
 
 /// All accounts with a connection of their own.
 fn dedicated(server: &Server, options: &cluster::Cluster) -> Vec<Box<str>> {
-    let mut names: Vec<Box<str>> = vec![server.system_account().into()];
+    let has_system = !server.options.no_system_account || !server.options.system_account.is_empty();
+    let mut names: Vec<Box<str>> = Vec::from_iter(has_system.then(|| server.system_account().into()));
     names.extend(options.accounts.iter().map(|name| name.as_str().into()));
     names.dedup();
     names
@@ -123,16 +125,14 @@ pub(crate) struct Cluster {
     changed: Notify,
     /// TLS between the servers.
     pub(crate) tls: ArcSwapOption<Endpoint>,
-    /// Expected certificate name of servers known only by address: that of a configured route.
-    tls_name: Mutex<Option<String>>,
+    /// Expected certificate names of servers known only by address.
+    pub(crate) tls_names: TlsNames,
 }
 
 impl Cluster {
-    /// Expected certificate name of the server at `host`.
-    pub(crate) fn certified_name(&self, host: &str) -> String {
-        let known = self.tls_name.lock().clone();
-        let is_address = host.parse::<IpAddr>().is_ok();
-        known.filter(|_| is_address).unwrap_or_else(|| host.to_owned())
+    /// Expected certificate name of the server at `host` and `port`.
+    pub(crate) fn certified_name(&self, host: &str, port: u16) -> String {
+        self.tls_names.choose(host, port, &self.live.load().routes)
     }
 }
 
@@ -146,8 +146,6 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
         },
     };
     let members = Members::new(dedicated(server, &options));
-    let mut hosts = options.routes.iter().map(|url| &url.host);
-    let tls_name = hosts.find(|host| host.parse::<IpAddr>().is_err()).cloned();
     let cluster = Arc::new(Cluster {
         live: ArcSwap::from_pointee(Live::new(&options)),
         reconnects: AtomicU64::new(0),
@@ -160,7 +158,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
         pursued: Mutex::default(),
         changed: Notify::new(),
         tls: ArcSwapOption::from_pointee(tls),
-        tls_name: Mutex::new(tls_name),
+        tls_names: TlsNames::default(),
     });
     for account in server.accounts.all() {
         cluster.adopt(server, &account);
@@ -497,7 +495,9 @@ impl Cluster {
         if !self.connect_urls().is_empty() {
             self.has_advertised.store(true, Ordering::Relaxed);
         }
-        server.tell_clients();
+        if added.is_first {
+            server.tell_clients();
+        }
         Ok(())
     }
 

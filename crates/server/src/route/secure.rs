@@ -1,6 +1,5 @@
 //! TLS of routes: the handshake comes first, and both servers present certificates.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::task::{Origin, Task};
@@ -19,12 +18,10 @@ impl Task {
         let done = match &self.origin {
             Origin::Dialled { url, .. } => {
                 tracing::debug!("{label} - Starting TLS route client handshake");
-                let is_address = url.host.parse::<IpAddr>().is_ok();
-                let name = self.cluster.certified_name(&url.host);
+                let name = self.cluster.certified_name(&url.host, url.port);
                 let done = endpoint.connect(&stream, &name).await;
-                if is_address && done.as_ref().is_err_and(|failure| failure.is_about_name()) {
-                    // Its certificate may name the address instead.
-                    *self.cluster.tls_name.lock() = None;
+                if done.as_ref().is_err_and(|failure| failure.is_about_name()) {
+                    self.cluster.tls_names.reject(url);
                 }
                 done
             }

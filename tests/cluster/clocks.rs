@@ -6,6 +6,7 @@ use std::process::Command;
 
 use natterjack_tests::Outcome;
 
+use crate::preload;
 use crate::servers::Cluster;
 
 const SOURCE: &str = include_str!("clock.c");
@@ -14,22 +15,15 @@ const SOURCE: &str = include_str!("clock.c");
 #[derive(Debug)]
 pub(crate) struct Clocks {
     folder: PathBuf,
+    library: PathBuf,
 }
 
 impl Clocks {
     fn new(folder: &Path, servers: usize) -> Outcome<Self> {
-        let source = folder.join("clock.c");
-        std::fs::write(&source, SOURCE)?;
-        let made = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", "-o"])
-            .args([&folder.join("clock.so"), &source])
-            .arg("-ldl")
-            .output()?;
-        if !made.status.success() {
-            return Err(String::from_utf8_lossy(&made.stderr).into_owned().into());
-        }
+        let library = preload::build(folder, "clock", SOURCE)?;
         let clocks = Self {
             folder: folder.to_owned(),
+            library,
         };
         (0..servers).try_for_each(|n| clocks.set(n, 0))?;
         Ok(clocks)
@@ -52,9 +46,8 @@ impl Clocks {
 
     /// Has a server read its own clock.
     pub(crate) fn give(&self, command: &mut Command, n: usize) {
-        command
-            .env("LD_PRELOAD", self.folder.join("clock.so"))
-            .env("NATTERJACK_CLOCK", self.file(n));
+        preload::add(command, &self.library);
+        command.env("NATTERJACK_CLOCK", self.file(n));
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::production::{answer_timeout, slowdown};
 use crate::servers::{Cluster, context};
 
 /// Clients that publish one message after the other, each until it is acknowledged.
@@ -54,8 +55,6 @@ pub(crate) struct Told {
     pub(crate) undelivered: Option<String>,
 }
 
-/// An acknowledgement is confirmed within this time, or sent in vain.
-const ACK: Duration = Duration::from_secs(1);
 /// Between a refused message and the next try.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Gaps shorter than this are the disk's.
@@ -187,7 +186,7 @@ async fn consume_some(client: &Client, told: &Mutex<Told>, ends: &watch::Receive
         // Together: one behind the other they would not keep up with the publishers.
         let acks = replies.into_iter().map(|(seq, reply)| async move {
             // `double_ack` takes the word that nobody is there for a confirmation.
-            let confirmed = timeout(ACK, client.request(reply, "+ACK".into())).await;
+            let confirmed = timeout(answer_timeout(), client.request(reply, "+ACK".into())).await;
             let is_confirmed = matches!(confirmed, Ok(Ok(_)));
             let mut told = lock(told);
             told.note(
@@ -260,7 +259,7 @@ impl Load {
     /// Waits for a hundred more acknowledged messages.
     pub(crate) async fn goes_on(&self, limit: Duration) -> Outcome {
         let begin = self.count();
-        natterjack_tests::eventually("publishing goes on", limit, || async {
+        natterjack_tests::eventually("publishing goes on", limit * slowdown(), || async {
             Ok((self.count() >= begin + 100).then_some(()))
         })
         .await
@@ -270,7 +269,7 @@ impl Load {
     pub(crate) async fn consumes(&self, limit: Duration) -> Outcome {
         let count = || lock(&self.told).confirmed.len();
         let begin = count();
-        natterjack_tests::eventually("consuming goes on", limit, || async {
+        natterjack_tests::eventually("consuming goes on", limit * slowdown(), || async {
             Ok((count() >= begin + 500).then_some(()))
         })
         .await
@@ -327,7 +326,7 @@ pub(crate) async fn create(js: &Context, replicas: usize) -> Outcome {
         num_replicas: replicas,
         ..Default::default()
     };
-    let limit = Duration::from_secs(30);
+    let limit = Duration::from_secs(30) * slowdown();
     natterjack_tests::eventually("the stream is made", limit, || async {
         Ok(js.get_or_create_stream(config.clone()).await.ok())
     })
@@ -335,7 +334,7 @@ pub(crate) async fn create(js: &Context, replicas: usize) -> Outcome {
     let config = pull::Config {
         durable_name: Some(CONSUMER.into()),
         ack_policy: AckPolicy::Explicit,
-        ack_wait: Duration::from_secs(5),
+        ack_wait: Duration::from_secs(5) * slowdown(),
         max_ack_pending: 1000,
         ..Default::default()
     };

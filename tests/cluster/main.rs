@@ -10,6 +10,10 @@ mod faults;
 mod load;
 mod many;
 mod network;
+mod pauses;
+mod preload;
+mod probes;
+mod production;
 mod random;
 mod registers;
 mod scenarios;
@@ -24,7 +28,8 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use natterjack_tests::{Outcome, server_binary};
 
-use crate::scenarios::{ALL, Scenario};
+use crate::production::{DELAYS, Delays, Production};
+use crate::scenarios::{ALL, IN_PRODUCTION, Scenario};
 use crate::servers::{Cluster, Given};
 
 /// Tries clusters of real servers.
@@ -58,6 +63,11 @@ struct Arguments {
     /// Streams that `many-streams` and `many-writers` make
     #[arg(long, default_value_t = 300)]
     streams: usize,
+    /// Runs in the production set-up: DNS names, a certificate per host, hashed passwords, delayed syncs and links
+    #[arg(long)]
+    production: bool,
+    #[command(flatten)]
+    delays: Delays,
 }
 
 /// Writes a line for whoever watches.
@@ -71,10 +81,11 @@ fn main() -> ExitCode {
         return status;
     }
     let arguments = Arguments::parse();
+    DELAYS.get_or_init(|| arguments.delays);
     if arguments.list {
         for scenario in ALL {
             let mark = if scenario.is_selected { "*" } else { " " };
-            say(&format!("{mark} {:<16} {}", scenario.name, scenario.about));
+            say(&format!("{mark} {:<17} {}", scenario.name, scenario.about));
         }
         say("Those with * run when none is named.");
         return ExitCode::SUCCESS;
@@ -104,6 +115,20 @@ fn chosen(names: &[String]) -> Outcome<Vec<&'static Scenario>> {
     names.iter().map(find).collect()
 }
 
+/// The scenarios to run, each with whether it gets the production set-up.
+fn runs(arguments: &Arguments) -> Outcome<Vec<(&'static Scenario, bool)>> {
+    let random = (arguments.minutes > 0.0).then_some(&scenarios::RANDOM);
+    let named = chosen(&arguments.scenario)?.into_iter().chain(random);
+    let mut runs: Vec<_> = named.map(|scenario| (scenario, arguments.production)).collect();
+    if arguments.scenario.is_empty() && !arguments.production {
+        let again = ALL
+            .iter()
+            .filter(|scenario| IN_PRODUCTION.contains(&scenario.name));
+        runs.extend(again.map(|scenario| (scenario, true)));
+    }
+    Ok(runs)
+}
+
 async fn all(arguments: &Arguments) -> Outcome<bool> {
     let server = arguments.server.clone().map_or_else(server_binary, Ok)?;
     let server = std::path::absolute(server)?;
@@ -119,10 +144,10 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
     let mut failed = 0;
     let mut lines = Vec::new();
     let mut count = 0;
-    let random = (arguments.minutes > 0.0).then_some(&scenarios::RANDOM);
-    for scenario in chosen(&arguments.scenario)?.into_iter().chain(random) {
+    for (scenario, is_production) in runs(arguments)? {
         let begin = Instant::now();
-        say(&format!("==== {}: {}", scenario.name, scenario.about));
+        let name = scenario.name.to_owned() + if is_production { " (production)" } else { "" };
+        say(&format!("==== {name}: {}", scenario.about));
         let mut cluster = Cluster::new(&server, usize::from(arguments.nodes), arguments.keep)?;
         cluster.given = Given {
             seed,
@@ -130,10 +155,13 @@ async fn all(arguments: &Arguments) -> Outcome<bool> {
             streams: arguments.streams,
             from: arguments.from.as_ref().map(std::path::absolute).transpose()?,
         };
+        if is_production {
+            cluster.production = Some(Production::new(cluster.folder())?);
+        }
         let outcome = (scenario.run)(&mut cluster).await;
         let verdict = match &outcome {
-            Ok(told) => format!("ok      {:<16} {told}", scenario.name),
-            Err(error) => format!("FAILED  {:<16} {error}", scenario.name),
+            Ok(told) => format!("ok      {name:<16} {told}"),
+            Err(error) => format!("FAILED  {name:<16} {error}"),
         };
         let line = format!("{verdict} ({:.0} s)", begin.elapsed().as_secs_f64());
         say(&line);

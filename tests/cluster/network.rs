@@ -52,6 +52,9 @@ pub(crate) enum Way {
     Both,
 }
 
+/// The routing table for packets between servers. It is empty unless links are delayed.
+pub(crate) const DELAY_TABLE: u8 = 77;
+
 /// A slow wire: what does not fit waits up to a second, then it is lost.
 const SLOW: &str = "tbf rate 400kbit burst 4kb latency 1s";
 
@@ -64,7 +67,14 @@ pub(crate) struct Place {
     holder: Option<Child>,
 }
 
-fn sh(script: &str) -> Outcome {
+/// Waits until `child` has printed its line `ready`.
+pub(crate) fn await_ready(child: &mut Child) -> Outcome {
+    let output = child.stdout.as_mut().ok_or("no output")?;
+    Ok(std::io::Read::read_exact(output, &mut [0; 6])?)
+}
+
+/// Runs a shell script, which stops at its first error.
+pub(crate) fn sh(script: &str) -> Outcome {
     let done = Command::new("sh").args(["-ec", script]).output()?;
     if done.status.success() {
         return Ok(());
@@ -85,8 +95,7 @@ impl Place {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let mut said = [0; 6];
-        std::io::Read::read_exact(holder.stdout.as_mut().ok_or("no output")?, &mut said)?;
+        await_ready(&mut holder)?;
         let pid = holder.id();
         // The end here of a server that is gone stays for a moment.
         sh(&format!(
@@ -94,6 +103,7 @@ impl Place {
              ip link del v{n} 2>/dev/null || true
              ip link add v{n} type veth peer name eth0 netns {pid}
              ip addr add 10.77.{n}.1/24 dev v{n}; ip link set v{n} up
+             ip rule del pref {n} 2>/dev/null || true; ip rule add pref {n} iif v{n} lookup {DELAY_TABLE}
              nsenter -t {pid} -n sh -ec 'ip link set lo up; ip addr add 10.77.{n}.2/24 dev eth0; ip link set eth0 up
                                          ip route add default via 10.77.{n}.1'"
         ))?;

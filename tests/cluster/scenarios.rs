@@ -13,6 +13,7 @@ use crate::damage as harm;
 use crate::faults::{Fault, RESUMES, suffer};
 use crate::load::{Load, STREAM, create};
 use crate::network::can_cut;
+use crate::pauses::{self, Change, Pauses};
 use crate::registers::Registers;
 use crate::servers::{Cluster, timed};
 
@@ -162,6 +163,30 @@ pub(crate) const ALL: &[Scenario] = &[
         run: |c| Box::pin(crate::consumer_group::run(c)),
     },
     Scenario {
+        name: "pauses-step-down",
+        about: "pauses of official clients when leaders step down",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::StepDown)),
+    },
+    Scenario {
+        name: "pauses-restart",
+        about: "pauses of official clients when the other servers restart in turn",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::Restart(Signal::TERM))),
+    },
+    Scenario {
+        name: "pauses-lame-duck",
+        about: "pauses of official clients when the other servers restart through lame duck mode",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::Restart(Signal::USR2))),
+    },
+    Scenario {
+        name: "pauses-kill",
+        about: "pauses of official clients when the leaders' server is killed",
+        is_selected: false,
+        run: |c| Box::pin(pauses::run(c, Change::Restart(Signal::KILL))),
+    },
+    Scenario {
         name: "upgrade",
         about: "from the build that `--from` names to this one, back, and again",
         is_selected: false,
@@ -180,6 +205,9 @@ pub(crate) const ALL: &[Scenario] = &[
         run: |c| Box::pin(crate::many::writers(c)),
     },
 ];
+
+/// Scenarios that run in the production set-up too when none is named.
+pub(crate) const IN_PRODUCTION: [&str; 2] = ["leader-kill", "rolling-restart"];
 
 /// Random faults for `--minutes`.
 pub(crate) const RANDOM: Scenario = Scenario {
@@ -241,27 +269,26 @@ async fn leader_suffers(cluster: &mut Cluster, fault: Fault) -> Outcome<String> 
     }
     cluster.start_all().await?;
     let load = Load::begin(cluster, 3).await?;
-    let mut gaps = Vec::new();
+    let mut pauses = Pauses::default();
     for _ in 0..2 {
         settled(cluster, 3).await?;
         let n = leader(cluster).await?;
-        let gap = suffer(cluster, &load, fault, n).await?;
-        gaps.push(format!("{gap:.1}"));
+        pauses.suffer(cluster, &load, fault, n).await?;
     }
     let told = finish(cluster, load, 3).await?;
-    Ok(format!("publishing again after {} s; {told}", gaps.join(" and ")))
+    Ok(format!("{pauses}; {told}"))
 }
 
 async fn rolling_restart(cluster: &mut Cluster) -> Outcome<String> {
     cluster.start_all().await?;
     let load = Load::begin(cluster, 3).await?;
-    let mut worst: f64 = 0.0;
+    let mut pauses = Pauses::default();
     for n in 0..cluster.nodes.len() {
         settled(cluster, 3).await?;
-        worst = worst.max(suffer(cluster, &load, Fault::Stop, n).await?);
+        pauses.suffer(cluster, &load, Fault::Stop, n).await?;
     }
     let told = finish(cluster, load, 3).await?;
-    Ok(format!("longest pause {worst:.1} s; {told}"))
+    Ok(format!("{pauses}; {told}"))
 }
 
 async fn all_killed(cluster: &mut Cluster) -> Outcome<String> {

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use crate::clocks::Clocks;
 use crate::disks::Disks;
 use crate::network::{Place, Way, can_cut};
+use crate::production::{self, HASH, PASSWORD, Production, answer_timeout, slowdown};
 
 /// A start may take this long.
 const START: Duration = Duration::from_secs(30);
@@ -46,6 +47,7 @@ pub(crate) struct Cluster {
     kept: PathBuf,
     pub(crate) disks: Disks,
     pub(crate) clocks: Option<Clocks>,
+    pub(crate) production: Option<Production>,
     pub(crate) given: Given,
 }
 
@@ -69,6 +71,7 @@ impl Cluster {
             folder: Some(folder),
             disks: Disks::default(),
             clocks: None,
+            production: None,
             given: Given::default(),
         };
         if keep {
@@ -129,14 +132,27 @@ impl Cluster {
         );
         if !self.nodes[n].is_alone {
             // Not for a server alone: beside other accounts, commit 176696d gives `$G` no JetStream.
-            text.push_str("accounts { $SYS { users: [ { user: sys, password: sys } ] } }\n");
-            let mut routes = String::new();
-            for node in &self.nodes {
-                write!(routes, "\"nats://{}:{}\", ", node.place.ip, node.cluster)?;
-            }
+            let password = self.production.as_ref().map_or(PASSWORD, |_| HASH);
             writeln!(
                 text,
-                "cluster {{ name: C, listen: \"{ip}:{cluster}\", routes: [ {routes}] }}"
+                "accounts {{ $SYS {{ users: [ {{ user: sys, password: \"{password}\" }} ] }} }}"
+            )?;
+            text.push_str("lame_duck_grace_period: \"1s\", lame_duck_duration: \"30s\"\n");
+            let mut routes = String::new();
+            for (number, node) in (1..).zip(&self.nodes) {
+                let host = match self.production {
+                    Some(_) => format!("route:{PASSWORD}@{}", production::host(number)),
+                    None => node.place.ip.to_string(),
+                };
+                write!(routes, "\"nats://{host}:{}\", ", node.cluster)?;
+            }
+            let security = match &self.production {
+                Some(production) => production.secure_routes(&self.kept, n + 1, *cluster)?,
+                None => String::new(),
+            };
+            writeln!(
+                text,
+                "cluster {{ name: C, listen: \"{ip}:{cluster}\", routes: [ {routes}]\n{security}}}"
             )?;
         }
         Ok(text)
@@ -186,6 +202,9 @@ impl Cluster {
         if let Some(clocks) = &self.clocks {
             clocks.give(&mut command, n);
         }
+        if let Some(production) = &self.production {
+            production.delay_syncs(&mut command);
+        }
         command.arg("-c").arg(&file).stdin(Stdio::null());
         node.process = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
         Ok(())
@@ -207,13 +226,17 @@ impl Cluster {
     pub(crate) async fn await_health(&self, n: usize) -> Outcome {
         let node = &self.nodes[n];
         let pid = node.process.as_ref().ok_or("the server does not run")?.id();
-        eventually(&format!("{} is healthy", node.name), START * 2, || async {
-            // A process that has ended has no program any more.
-            if std::fs::read_link(format!("/proc/{pid}/exe")).is_err() {
-                return Err(format!("{} ended by itself", node.name).into());
-            }
-            Ok(node.page("/healthz").await.is_ok().then_some(()))
-        })
+        eventually(
+            &format!("{} is healthy", node.name),
+            START * 2 * slowdown(),
+            || async {
+                // A process that has ended has no program any more.
+                if std::fs::read_link(format!("/proc/{pid}/exe")).is_err() {
+                    return Err(format!("{} ended by itself", node.name).into());
+                }
+                Ok(node.page("/healthz").await.is_ok().then_some(()))
+            },
+        )
         .await
     }
 
@@ -250,9 +273,13 @@ impl Cluster {
         Ok(())
     }
 
+    /// The client URL of server `n`.
+    pub(crate) fn url(&self, n: usize) -> String {
+        format!("nats://{}:{}", self.nodes[n].place.ip, self.nodes[n].client)
+    }
+
     fn urls(&self) -> Vec<String> {
-        let url = |node: &Node| format!("nats://{}:{}", node.place.ip, node.client);
-        self.nodes.iter().map(url).collect()
+        (0..self.nodes.len()).map(|n| self.url(n)).collect()
     }
 
     /// A client that knows all servers and connects to any.
@@ -262,7 +289,7 @@ impl Cluster {
 
     /// A client that connects to server `n` only.
     pub(crate) async fn client_of(&self, n: usize) -> Outcome<Client> {
-        let url = self.urls().swap_remove(n);
+        let url = self.url(n);
         Ok(options().ignore_discovered_servers().connect(url).await?)
     }
 
@@ -274,7 +301,7 @@ impl Cluster {
 
     /// A client of the system account.
     pub(crate) async fn system(&self) -> Outcome<Client> {
-        let options = options().user_and_password("sys".into(), "sys".into());
+        let options = options().user_and_password("sys".into(), PASSWORD.into());
         Ok(options.connect(self.urls()).await?)
     }
 
@@ -337,10 +364,10 @@ fn options() -> ConnectOptions {
         .reconnect_delay_callback(|_| Duration::from_millis(50))
 }
 
-/// JetStream as the driver uses it: an answer comes within a second or is asked for again.
+/// JetStream as the driver uses it: an answer comes in time or is asked for again.
 pub(crate) fn context(client: Client) -> Context {
     jetstream::ContextBuilder::new()
-        .timeout(Duration::from_secs(1))
+        .timeout(answer_timeout())
         .build(client)
 }
 

@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use crate::cargo::{build, counted, server};
 use crate::child::command;
+use crate::clients::probes;
 use crate::outcome::Outcome;
 use crate::workspace::Workspace;
 
@@ -27,5 +28,7 @@ pub(crate) fn test(workspace: &Workspace, arguments: &Arguments) -> Result<Outco
         .env("NATTERJACK_SERVER", std::path::absolute(server)?)
         // Paths mean what they mean where this was called.
         .current_dir(std::env::current_dir()?);
+    let needs_all = |word: &String| word.contains("pauses-") || word == "all" || word == "--scenario=all";
+    probes::prepare(workspace, &mut driver, arguments.given.iter().any(needs_all))?;
     counted(&mut driver)
 }

@@ -15,6 +15,9 @@ use crate::workspace::Workspace;
 /// The folder of programs that look at web pages.
 const BROWSER: &str = "browser";
 
+/// The name of the pause probes, which the cluster test runs.
+pub(super) const PROBE: &str = "pauses";
+
 /// A program of others that the programs in Go run, at one version.
 struct Tool {
     /// The variable that tells where it is; set from outside it names another.
@@ -59,7 +62,7 @@ pub(super) const ALL: &[(&str, Prepare)] = &[
 pub(super) fn names(workspace: &Workspace, language: &str) -> Result<Vec<String>> {
     let (ending, is_program): (&str, fn(&str) -> bool) = match language {
         "python" => (".py", |name| name.starts_with("test_")),
-        "node" | BROWSER => (".mjs", |name| name != "harness"),
+        "node" | BROWSER => (".mjs", |name| name != "harness" && name != PROBE),
         "java" => (".java", |name| name.ends_with("Cases")),
         "rust" => return rust::names(workspace),
         upstream::LANGUAGE => return Ok(upstream::names()),
@@ -97,7 +100,8 @@ fn browser(workspace: &Workspace) -> Result<Prepared> {
     node(workspace, BROWSER)
 }
 
-fn node(workspace: &Workspace, language: &str) -> Result<Prepared> {
+/// Installs programs in Node.js with their packages, and returns their folder.
+pub(super) fn install_node(workspace: &Workspace, language: &str) -> Result<Result<PathBuf, String>> {
     if let Some(missing) = first_missing(workspace, &[("node", "--version"), ("npm", "--version")]) {
         return Ok(Err(missing));
     }
@@ -109,6 +113,14 @@ fn node(workspace: &Workspace, language: &str) -> Result<Prepared> {
         npm.current_dir(&target);
         npm
     })?;
+    Ok(Ok(target))
+}
+
+fn node(workspace: &Workspace, language: &str) -> Result<Prepared> {
+    let target = match install_node(workspace, language)? {
+        Ok(target) => target,
+        Err(why) => return Ok(Err(why)),
+    };
     programs(workspace, language, |name| {
         let mut command = child::command(workspace, "node", &[]);
         command.arg(target.join(format!("{name}.mjs")));
@@ -150,14 +162,23 @@ fn java(workspace: &Workspace) -> Result<Prepared> {
     })
 }
 
-fn go(workspace: &Workspace) -> Result<Prepared> {
+/// Builds the Go package at `path` as the program `name`, and returns where that is.
+pub(super) fn build_go(workspace: &Workspace, path: &str, name: &str) -> Result<Result<PathBuf, String>> {
     if let Some(missing) = first_missing(workspace, &[("go", "version")]) {
         return Ok(Err(missing));
     }
-    let program = built(workspace, "go").join("clients");
+    let program = built(workspace, "go").join(name);
     let mut build = child::command(workspace, "go", &["build", "-mod=readonly", "-o"]);
-    build.arg(&program).arg(".").current_dir(folder(workspace, "go"));
+    build.arg(&program).arg(path).current_dir(folder(workspace, "go"));
     ensure!(child::fetch(&mut build)?, "go build failed in tests/clients/go");
+    Ok(Ok(program))
+}
+
+fn go(workspace: &Workspace) -> Result<Prepared> {
+    let program = match build_go(workspace, ".", "clients")? {
+        Ok(program) => program,
+        Err(why) => return Ok(Err(why)),
+    };
     let mut tools = Vec::new();
     for tool in &TOOLS {
         tools.push((tool.variable, tool.built(workspace)?));

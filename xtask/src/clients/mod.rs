@@ -2,6 +2,7 @@
 //! each program does.
 
 mod languages;
+pub(crate) mod probes;
 mod rust;
 mod skips;
 mod upstream;

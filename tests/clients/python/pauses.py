@@ -51,14 +51,23 @@ def handler(role):
     return handle
 
 
+async def available(request):
+    """Repeats a step of the set-up while a server that has just restarted answers 503."""
+    while True:
+        try:
+            return await request()
+        except nats.js.errors.ServiceUnavailableError:
+            await asyncio.sleep(INTERVAL)
+
+
 async def main():
     js = (await nats.connect(sys.argv[1])).jetstream()
-    bucket = await js.key_value(NAME)
-    await js.subscribe(NAME, stream=NAME, durable="push", cb=handler("push"))
-    await js.subscribe(NAME, stream=NAME, ordered_consumer=True, cb=handler("ordered"))
+    bucket = await available(lambda: js.key_value(NAME))
+    await available(lambda: js.subscribe(NAME, stream=NAME, durable="push", cb=handler("push")))
+    await available(lambda: js.subscribe(NAME, stream=NAME, ordered_consumer=True, cb=handler("ordered")))
     work = asyncio.gather(
         pull(await js.pull_subscribe_bind("pull", NAME)),
-        watch(await bucket.watchall()),
+        watch(await available(bucket.watchall)),
         write("publish", lambda number: js.publish(NAME, number)),
         write("put", lambda number: bucket.put("key", number)),
     )

@@ -257,7 +257,7 @@ fn requests_find_the_server_that_serves() -> Outcome {
         create_consumer(&limits, durable("p")).await?;
         hand_over(&client, "p", &first).await?;
         fill(&servers[0].jetstream().await?, "S", 1..=10).await?;
-        // A request that waits gets a status, and goes on elsewhere.
+        // A request that waits goes on at the next server.
         let mut waiting = client.subscribe("waits").await?;
         let next = "$JS.API.CONSUMER.MSG.NEXT.S.c";
         client
@@ -270,11 +270,8 @@ fn requests_find_the_server_that_serves() -> Outcome {
             .await?;
         }
         hand_over(&client, "c", &second).await?;
-        let ended = within("a status", SOON, async {
-            waiting.next().await.ok_or_else(|| "none".into())
-        })
-        .await?;
-        assert_eq!(ended.description.as_deref(), Some("Leadership Change"));
+        let info = api(&client, "CONSUMER.INFO.S.c", "").await?;
+        assert_eq!(info["num_waiting"], 1, "{info}");
         let list = api(&client, "CONSUMER.LIST.S", "").await?;
         let leaders: Vec<_> = list["consumers"]
             .as_array()
@@ -598,5 +595,120 @@ fn acks_that_no_consumer_takes_have_no_responders_on_every_server() -> Outcome {
         let [follower, _] = followers(&client).await?;
         hand_over(&client, "c", &follower).await?;
         all_refuse_acks(&servers).await
+    })
+}
+
+async fn next_message(inbox: &mut async_nats::Subscriber) -> Outcome<async_nats::Message> {
+    within("a message", SOON, async {
+        inbox.next().await.ok_or_else(|| "none".into())
+    })
+    .await
+}
+
+/// Sends a pull for `batch` messages of consumer `c`, and waits until the consumer has it.
+async fn waiting_pull(client: &Client, batch: u64) -> Outcome<async_nats::Subscriber> {
+    let inbox = client.subscribe("worker").await?;
+    let pull = json!({"batch": batch, "expires": 100_000_000_000_u64, "idle_heartbeat": 50_000_000_000_u64});
+    client
+        .publish_with_reply("$JS.API.CONSUMER.MSG.NEXT.S.c", "worker", pull.to_string().into())
+        .await?;
+    eventually("a waiting pull", SOON, || async {
+        let info = api(client, "CONSUMER.INFO.S.c", "").await?;
+        Ok((info["num_waiting"] == 1).then_some(()))
+    })
+    .await?;
+    Ok(inbox)
+}
+
+/// Three servers with consumer `c` of stream `S`, the index of its leader, and a client of another server.
+async fn cluster_with_consumer() -> Outcome<(Vec<Server>, usize, Client)> {
+    let servers = cluster(3, "").await?;
+    let limits = stream(&servers[0], RetentionPolicy::Limits).await?;
+    let config = pull::Config {
+        ack_wait: LIMIT,
+        max_ack_pending: -1,
+        ..durable("c")
+    };
+    create_consumer(&limits, config).await?;
+    let name = leader(&servers[0].client().await?, "STREAM.INFO.S").await?;
+    let at = (0..3)
+        .find(|at| name == format!("n{}", at + 1))
+        .ok_or("no leader")?;
+    let client = servers[(at + 1) % 3].client().await?;
+    Ok((servers, at, client))
+}
+
+#[test]
+fn one_pull_gets_each_message_once_across_step_downs_and_a_stop() -> Outcome {
+    run_within(LIMIT, async {
+        let (mut servers, first, client) = cluster_with_consumer().await?;
+        let mut inbox = waiting_pull(&client, 1_000_000).await?;
+        let changed = std::cell::Cell::new(false);
+        let changes = async {
+            let back = json!({"placement": {"preferred": format!("n{}", first + 1)}}).to_string();
+            for request in ["", &back] {
+                let answer = api(&client, "STREAM.LEADER.STEPDOWN.S", request).await?;
+                assert_eq!(answer["success"], true, "{answer}");
+            }
+            hand_over(&client, "c", &format!("n{}", (first + 2) % 3 + 1)).await?;
+            hand_over(&client, "c", &format!("n{}", first + 1)).await?;
+            servers[first].terminate().await?;
+            changed.set(true);
+            Outcome::Ok(())
+        };
+        let traffic = async {
+            for n in 1..=1_000_000_u64 {
+                let is_last = changed.get();
+                // No retry: a publish without an answer or with a 503 fails the test.
+                let ack = client.request("S", n.to_string().into()).await?;
+                assert_eq!(serde_json::from_slice::<Value>(&ack.payload)?["seq"], n);
+                let message = next_message(&mut inbox).await?;
+                assert_eq!(message.payload, n.to_string(), "{message:?}");
+                if is_last {
+                    break;
+                }
+            }
+            Outcome::Ok(())
+        };
+        futures_util::future::try_join(changes, traffic).await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn the_successor_of_a_killed_leader_ends_its_pulls() -> Outcome {
+    run_within(LIMIT, async {
+        let (mut servers, first, client) = cluster_with_consumer().await?;
+        let mut inbox = waiting_pull(&client, 5).await?;
+        // The copy of the pull is sent before these entries, which take two round trips.
+        fill(&servers[first].jetstream().await?, "S", 1..=2).await?;
+        next_message(&mut inbox).await?;
+        next_message(&mut inbox).await?;
+        servers[first].kill().await?;
+        let ended = next_message(&mut inbox);
+        assert_eq!(ended.await?.description.as_deref(), Some("Leadership Change"));
+        let again = next_message(&mut inbox).await?;
+        assert_eq!(again.description.as_deref(), Some("Request Timeout"));
+        Ok(())
+    })
+}
+
+#[test]
+fn the_last_server_refuses_a_request_right_after_the_quorum_is_lost() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, "").await?;
+        stream(&servers[0], RetentionPolicy::Limits).await?;
+        let client = servers[0].client().await?;
+        servers[1].terminate().await?;
+        servers[2].terminate().await?;
+        let config = json!({"name": "LATE", "num_replicas": 3}).to_string();
+        let request = async_nats::Request::new()
+            .payload(config.into())
+            .timeout(Some(SOON));
+        let answer = client.send_request("$JS.API.STREAM.CREATE.LATE", request).await?;
+        let answer: Value = serde_json::from_slice(&answer.payload)?;
+        let code = answer["error"]["err_code"].as_u64();
+        assert!(matches!(code, Some(10005 | 10008)), "{answer}");
+        Ok(())
     })
 }

@@ -7,6 +7,8 @@ use natterjack_jsapi::ApiError;
 use natterjack_jsapi::stream::Storage;
 use natterjack_store::Message;
 
+use crate::consumer::WaitingPulls;
+
 /// Result of handing a message to a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Handed {
@@ -80,6 +82,12 @@ pub trait Effects {
 
     /// Reports a message refused for lack of space by a stream in `storage`, for the log.
     fn out_of_room(&mut self, _error: &ApiError, _storage: Storage) {}
+
+    /// Takes the requests that waited at a consumer which this server stops serving, to pass them to its successor.
+    /// Returns them if they are to end with a status instead.
+    fn hand_over_pulls(&mut self, _consumer: u32, pulls: WaitingPulls) -> Option<WaitingPulls> {
+        Some(pulls)
+    }
 
     /// Flushes everything sent so far, because the next step takes long.
     fn flush(&mut self) {}

@@ -6,6 +6,7 @@ use natterjack_jsapi::consumer::PriorityPolicy;
 use natterjack_jsapi::request::Pull;
 
 use super::machine::Consumer;
+use super::{MOVED, WaitingPulls};
 use crate::clock::Now;
 use crate::effect::Effects;
 
@@ -19,16 +20,16 @@ pub(crate) struct Waiting {
     /// Messages still wanted.
     pub(crate) left: u64,
     /// Difference between `left` and the number in statuses: a request without a batch size shows none.
-    unnamed: u64,
+    pub(super) unnamed: u64,
     /// Bytes still wanted; 0 if not limited.
     pub(crate) bytes: u64,
-    bytes_limited: bool,
+    pub(super) bytes_limited: bool,
     /// When the request expires, monotonic.
     pub(crate) expires: Option<u64>,
     pub(crate) no_wait: bool,
     pub(crate) delivered: u64,
-    heartbeat: u64,
-    next_heartbeat: u64,
+    pub(super) heartbeat: u64,
+    pub(super) next_heartbeat: u64,
     pub(crate) min_pending: u64,
     pub(crate) min_ack_pending: u64,
     pub(crate) id: String,
@@ -122,15 +123,20 @@ impl Consumer {
             priority: if grouped { pull.priority } else { i64::MAX },
             grouped,
         });
-        if self.config.priority_policy == PriorityPolicy::Prioritized {
-            self.waiting.make_contiguous().sort_by_key(|w| w.priority);
-        }
+        self.sort_pulls();
         // nats-server checks at each request; only at the last that fits is it visible.
         self.looked_for_deaf = now.mono_ns;
         if self.waiting.len() >= max {
             self.drop_deaf(now, fx);
         }
         self.runnable = true;
+    }
+
+    /// Orders the requests by priority, if the consumer goes by that.
+    pub(super) fn sort_pulls(&mut self) {
+        if self.config.priority_policy == PriorityPolicy::Prioritized {
+            self.waiting.make_contiguous().sort_by_key(|w| w.priority);
+        }
     }
 
     fn refuse_pull(&self, pull: &Pull, grouped: bool) -> Option<String> {
@@ -193,8 +199,14 @@ impl Consumer {
         });
     }
 
-    /// Ends all requests with a status.
+    /// Ends all requests with a status. Those of a consumer that moves are left to the driver.
     pub(crate) fn end_all(&mut self, line: &str, with_rest: bool, fx: &mut dyn Effects) {
+        if line == MOVED && !self.waiting.is_empty() {
+            let pulls = WaitingPulls(self.waiting.drain(..).collect());
+            if let Some(pulls) = fx.hand_over_pulls(self.id, pulls) {
+                pulls.end(fx);
+            }
+        }
         for w in self.waiting.drain(..) {
             status(
                 fx,

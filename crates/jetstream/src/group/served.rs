@@ -174,6 +174,17 @@ impl StreamGroup {
         replica.is_some_and(|r| !r.served.epochs.is_empty())
     }
 
+    /// Whether all that this server has decided is committed to the stream's log, so that a successor repeats nothing.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        let is_reported = |served: &Served| served.sent.is_none() && !served.is_urgent();
+        self.is_settled()
+            && !self.consumers.has_changes()
+            && self.answers.is_empty()
+            && self.remove.is_empty()
+            && self.replica.as_ref().is_none_or(|r| is_reported(&r.served))
+    }
+
     /// The next report for the stream's leader.
     pub fn take_report(&mut self, now: Now, fx: &mut dyn Effects) -> Option<Vec<u8>> {
         self.divert_changes();

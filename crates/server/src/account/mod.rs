@@ -248,11 +248,18 @@ impl Account {
         }
     }
 
-    /// Notifies other servers and watchers that `sub` has ended.
-    fn left(&self, sub: &Sub) {
-        if let Some(interest) = self.interest.get() {
+    /// Tells routes to send nothing more for `sub`. Until it is removed, it still takes what is on its way.
+    pub(crate) fn withdraw(&self, sub: &Sub) {
+        if let Some(interest) = self.interest.get()
+            && !sub.withdrawn.swap(true, Ordering::Relaxed)
+        {
             interest.left(sub);
         }
+    }
+
+    /// Notifies other servers and watchers that `sub` has ended.
+    fn left(&self, sub: &Sub) {
+        self.withdraw(sub);
         if let Some(gateways) = self.gateways.get() {
             gateways.left(sub);
         }

@@ -6,6 +6,7 @@ pub(crate) mod close;
 mod connect;
 #[cfg(test)]
 mod counts;
+mod deferred;
 mod departure;
 pub(crate) mod greeting;
 pub(crate) mod guest;

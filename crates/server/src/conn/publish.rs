@@ -9,7 +9,9 @@ use natterjack_auth::access::{Action, decide};
 use natterjack_proto::{Publish, ServerError};
 use natterjack_subject::is_valid_publish;
 
+use super::Conn;
 use super::session::Session;
+use crate::router::lane::Lane;
 use crate::router::message::{Routed, no_responders};
 use crate::router::sub::Target;
 
@@ -53,13 +55,16 @@ impl Session {
         if self.lane.account.answers.are_timed_elsewhere(message.subject) {
             self.lane.name_responder(message.subject, &conn);
         }
-        let taken = self.lane.route(&message);
+        let may_defer = self.lane.trace.is_none();
+        let taken = (may_defer && self.defer_behind_others(&message))
+            || self.lane.route(&message)
+            || (may_defer && self.defer(&message));
         let trace = self.lane.trace.take();
         if !taken
             && self.connect.no_responders
             && let Some(reply) = publish.reply
         {
-            self.say_no_responders(reply, message.subject);
+            say_no_responders(&mut self.lane, &conn, reply, message.subject);
         }
         if let Some(trace) = trace {
             trace.send(&mut self.lane);
@@ -97,24 +102,24 @@ impl Session {
         };
         verdict.is_allowed() || (verdict == Verdict::Denied && self.conn.may_answer(subject))
     }
+}
 
-    /// Tells the publisher that there are no responders, by its own subscription only.
-    fn say_no_responders(&mut self, reply: &[u8], subject: &[u8]) {
-        let block = no_responders(subject);
-        let found = self.lane.matches(reply);
-        let own = found
-            .plain
-            .iter()
-            .find(|s| matches!(&s.0.target, Target::Client(conn) if Arc::ptr_eq(conn, &self.conn)));
-        let Some(own) = own.map(|s| Arc::clone(&s.0)) else {
-            return;
-        };
-        let message = Routed {
-            subject: reply,
-            headers_len: block.len(),
-            body: &block,
-            ..Routed::default()
-        };
-        self.lane.route_to_one(&own, &message);
-    }
+/// Tells the publisher that there are no responders, by its own subscription only.
+pub(super) fn say_no_responders(lane: &mut Lane, publisher: &Arc<Conn>, reply: &[u8], subject: &[u8]) {
+    let block = no_responders(subject);
+    let found = lane.matches(reply);
+    let own = found
+        .plain
+        .iter()
+        .find(|s| matches!(&s.0.target, Target::Client(conn) if Arc::ptr_eq(conn, publisher)));
+    let Some(own) = own.map(|s| Arc::clone(&s.0)) else {
+        return;
+    };
+    let message = Routed {
+        subject: reply,
+        headers_len: block.len(),
+        body: &block,
+        ..Routed::default()
+    };
+    lane.route_to_one(&own, &message);
 }

@@ -10,6 +10,7 @@ mod group_logs;
 mod host;
 mod inbox;
 mod late_accounts;
+pub(crate) mod leaderless;
 mod lifecycle;
 mod limits;
 mod maintenance;

@@ -127,7 +127,8 @@ impl Service for ForConsumer {
                 drop(claim);
             });
         }
-        if !found.is_some_and(|named| named.is_here) {
+        let is_moving = || self.stream.has_moving_consumers.load(Ordering::Acquire);
+        if !found.is_some_and(|named| named.is_here || is_moving()) {
             return false;
         }
         let unlogged = &self.stream.backlog.unlogged;
@@ -179,9 +180,20 @@ impl Service for Direct {
 pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
     // Taken first, so that the last call sees the latest configuration.
     let mut subs = stream.subs.lock();
-    let mut wanted = if stream.serves() {
+    let is_draining = stream.is_draining.load(Ordering::Acquire);
+    let leads = stream.serves() && !is_draining;
+    if !leads {
+        stream.is_subscribed_as_leader.store(false, Ordering::Release);
+    }
+    let withdrawn: Vec<_> = subs
+        .extract_if(.., |sub| sub.withdrawn.load(Ordering::Relaxed))
+        .collect();
+    if !withdrawn.is_empty() {
+        account.unsubscribe_all(&withdrawn);
+    }
+    let mut wanted = if leads {
         of_leader(stream)
-    } else if stream.consumers.read().is_empty() {
+    } else if (is_draining && stream.serves()) || stream.consumers.read().is_empty() {
         Vec::new()
     } else {
         of_consumers(stream)
@@ -196,6 +208,14 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
         wanted.extend(direct(stream, &mirror.name, true));
     }
     replace(&mut subs, wanted, account);
+    stream.is_subscribed_as_leader.store(leads, Ordering::Release);
+}
+
+/// Has other servers send no more publishes, pulls and acks here, until the next [`listen`]. Direct gets go on.
+pub(super) fn withdraw(stream: &Stream, account: &Account) {
+    for sub in stream.subs.lock().iter().filter(|sub| sub.queue.is_none()) {
+        account.withdraw(sub);
+    }
 }
 
 /// Subscriptions of the stream's leader.

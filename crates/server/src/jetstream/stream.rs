@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use natterjack_jetstream::SeenConsumer;
 use natterjack_jetstream::consumer::{Consumers, Reason};
@@ -89,6 +89,16 @@ pub(crate) struct Stream {
     pub(super) lacks: Mutex<Option<Lack>>,
     /// Term in which this server leads; 0 if it does not, or if the stream is not replicated.
     pub(super) leads: AtomicU64,
+    /// Locked during a handover of the leadership.
+    pub(super) handover: tokio::sync::Mutex<()>,
+    /// Whether this leader takes no more messages, because it is about to hand over.
+    pub(super) is_draining: AtomicBool,
+    /// Whether the leader's subscriptions are in place here.
+    pub(super) is_subscribed_as_leader: AtomicBool,
+    /// Whether its task wants the pulls and acks for consumers of other servers, because some are moving.
+    pub(super) has_moving_consumers: AtomicBool,
+    /// Number of consumers whose waiting pulls are being offered to a successor.
+    pub(super) pull_offers: AtomicUsize,
 }
 
 impl Stream {
@@ -127,6 +137,11 @@ impl Stream {
             member: Mutex::default(),
             lacks: Mutex::default(),
             leads: AtomicU64::new(0),
+            handover: tokio::sync::Mutex::default(),
+            is_draining: AtomicBool::new(false),
+            is_subscribed_as_leader: AtomicBool::new(false),
+            has_moving_consumers: AtomicBool::new(false),
+            pull_offers: AtomicUsize::new(0),
         }
     }
 

@@ -12,6 +12,7 @@ mod lease;
 mod log;
 mod overload;
 mod part;
+mod pulls;
 mod reads;
 mod served;
 
@@ -20,8 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_jetstream::{Incoming, Now, Outcome, StreamGroup, Ticket, has_api_level};
-use natterjack_jsapi::ack::AckSubject;
+use natterjack_jetstream::{Effects as _, Incoming, Now, Outcome, StreamGroup, Ticket, has_api_level};
+use natterjack_jsapi::ack::{AckSubject, parse_pull};
 use natterjack_store::LogIndex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -33,12 +34,14 @@ pub(crate) use self::groups::ShownGroup;
 use self::lease::Unleased;
 pub(super) use self::log::Log;
 pub(super) use self::part::Part;
+use self::pulls::Pulls;
 use self::reads::Read;
 pub(super) use self::served::ServedBy;
 use super::inbox::{BufferedMessage, Inbox, Item};
 use super::stream::Stream;
 use super::wire::Wire;
 use crate::clock;
+use crate::router::message::no_responders;
 use crate::spawn::aside;
 
 /// Most messages that consumers deliver in a round.
@@ -66,6 +69,7 @@ pub(crate) struct StreamTask {
     unleased: Unleased,
     creations: Creations,
     groups: Groups,
+    pulls: Pulls,
     /// Deliver subjects watched, by consumer.
     pub(super) watched: HashMap<u32, Vec<u8>>,
     upkeep_at: u64,
@@ -74,7 +78,7 @@ pub(crate) struct StreamTask {
     /// Earliest time to log refused messages again.
     say_at: u64,
     wants_checkpoint: bool,
-    /// Whether JetStream is disabled for its account.
+    /// Whether JetStream is disabled for its account, or has stopped.
     pub(super) is_off: bool,
     /// Whether another server leads the stream.
     pub(super) follows: bool,
@@ -88,9 +92,10 @@ pub(super) struct Ended {
 }
 
 impl StreamTask {
-    pub(super) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, wire: Wire) -> Self {
+    pub(super) fn new(stream: &Arc<Stream>, group: StreamGroup, log: Log, mut wire: Wire) -> Self {
         let follows = matches!(log, Log::Member(_));
         stream.lags.store(follows, Ordering::Relaxed);
+        wire.moved_pulls = follows.then(Vec::new);
         let mut task = Self {
             stream: Arc::clone(stream),
             group,
@@ -104,6 +109,7 @@ impl StreamTask {
             held_gets: HeldGets::default(),
             unleased: Unleased::default(),
             creations: Creations::default(),
+            pulls: Pulls::default(),
             watched: HashMap::new(),
             upkeep_at: 0,
             upkept_at: 0,
@@ -176,6 +182,7 @@ impl StreamTask {
 
     /// Ends the task after this round, and sends its parts to `ended`.
     pub(super) fn end(&mut self, ended: oneshot::Sender<Ended>) {
+        self.stop_offering_pulls();
         self.release_gets(u64::MAX);
         self.read_all();
         self.ended = Some(ended);
@@ -209,7 +216,7 @@ impl StreamTask {
                     self.publish(inbox, &kept, now);
                 }
                 Item::Refused(refused) => self.turn_away(inbox, &refused, now),
-                Item::Pull(kept) => self.pull(inbox, &kept, now),
+                Item::Pull(kept) => self.pull(inbox, &kept),
                 Item::Ack(kept) => self.ack(inbox, &kept, now),
                 Item::Flow(kept) => self.flow(inbox, &kept, now),
                 Item::Committed(result) => self.committed(&result, now),
@@ -232,6 +239,8 @@ impl StreamTask {
         // If the upkeep below ends an overload, no event would follow to have the waiting proposals written.
         let is_held_back = self.group.store().is_behind();
         self.pump(now);
+        self.offer_pulls();
+        self.share_pulls();
         // The log may have refused proposals.
         self.note_backlog();
         if published > 0 {
@@ -263,6 +272,12 @@ impl StreamTask {
 
     fn publish(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
         let message = inbox.message(kept);
+        if self.is_off {
+            // It was queued before the stream unsubscribed, and the store may be closed.
+            let reply = message.reply.unwrap_or_default();
+            self.wire.send(reply, None, &no_responders(message.subject), &[]);
+            return;
+        }
         if self.group.batch_is_full() {
             self.pump(now);
         }
@@ -291,17 +306,25 @@ impl StreamTask {
         self.group.consumers().lookup(std::str::from_utf8(name).ok()?)
     }
 
-    fn pull(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
+    fn pull(&mut self, inbox: &Inbox, kept: &BufferedMessage) {
         let message = inbox.message(kept);
         let (Some(reply), Some(id)) = (message.reply, self.consumer_in(message.subject, 6)) else {
             return;
         };
+        if self.misses(id, &message, false) {
+            return;
+        }
         if !has_api_level(message.headers()) {
             self.refuse_level(reply);
             return;
         }
-        self.group
-            .on_pull(id, now, reply, message.payload(), &mut self.wire);
+        let body = message.payload();
+        if self.follows && parse_pull(body).is_ok_and(|pull| pull.no_wait) {
+            // The client may have the leader's ack for a message that this follower has yet to apply.
+            let (reply, body) = (reply.to_vec(), body.to_vec());
+            return self.read_current(move |task| task.take_pull(id, &reply, &body));
+        }
+        self.take_pull(id, reply, body);
     }
 
     fn ack(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
@@ -313,6 +336,9 @@ impl StreamTask {
         let Some(id) = self.group.consumers().lookup(name) else {
             return;
         };
+        if self.misses(id, &message, true) {
+            return;
+        }
         let body = (message.payload(), message.reply);
         self.group.on_ack(id, now, &ack, body, &mut self.wire);
     }

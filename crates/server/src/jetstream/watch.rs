@@ -76,6 +76,9 @@ impl StreamTask {
             };
             let name = consumer.name().as_bytes().into();
             self.stream.consumers.write().insert(name, named);
+            if named.is_here {
+                self.end_orphaned_pulls(id);
+            }
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use natterjack_jetstream::consumer::WaitingPulls;
 use natterjack_jetstream::{Delivery, Effects, Handed, Stored};
 use natterjack_jsapi::stream::Storage;
 use natterjack_jsapi::{ApiError, errors};
@@ -27,6 +28,8 @@ pub(super) struct Wire {
     /// Subjects whose last delivery found a gate full, with that gate.
     held: Vec<(Box<[u8]>, Arc<Gate>)>,
     pub(super) stopwatch: Stopwatch,
+    /// Pulls of consumers that left this server, for their successors; `None` where there cannot be any.
+    pub(super) moved_pulls: Option<Vec<(u32, WaitingPulls)>>,
 }
 
 impl Wire {
@@ -37,7 +40,13 @@ impl Wire {
             body: Vec::new(),
             held: Vec::new(),
             stopwatch: Stopwatch::default(),
+            moved_pulls: None,
         }
+    }
+
+    /// Another one in the same account, for another task.
+    pub(super) fn sibling(&self) -> Self {
+        Self::new(&self.host, &self.lane.account)
     }
 
     /// Sends a request, `headers` with its body, that names the account it is for: clusters with a list of their own get it too.
@@ -195,6 +204,14 @@ impl Effects for Wire {
         } else if log::is_news(&text) {
             tracing::error!("{text} server");
         }
+    }
+
+    fn hand_over_pulls(&mut self, consumer: u32, pulls: WaitingPulls) -> Option<WaitingPulls> {
+        let Some(moved) = &mut self.moved_pulls else {
+            return Some(pulls);
+        };
+        moved.push((consumer, pulls));
+        None
     }
 
     fn flush(&mut self) {

@@ -73,6 +73,8 @@ pub(crate) struct Sub {
     pub(crate) filtered: AtomicBool,
     /// Whether it has ended.
     pub(crate) closed: AtomicBool,
+    /// Whether routes were told that it has ended, although it still takes messages.
+    pub(crate) withdrawn: AtomicBool,
 }
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
@@ -192,6 +194,7 @@ impl Sub {
             max: AtomicU64::new(0),
             delivered: AtomicU64::new(0),
             filtered: AtomicBool::new(false),
+            withdrawn: AtomicBool::new(false),
             closed: AtomicBool::new(false),
         }
     }

@@ -122,6 +122,11 @@ impl Later {
         } else {
             Err(unknown)
         };
+        self.finish(done);
+    }
+
+    /// Answers with success or the error.
+    pub(super) fn finish(&self, done: Result<(), ApiError>) {
         match done {
             Ok(()) => self.succeed(),
             Err(error) => self.refuse(&error),

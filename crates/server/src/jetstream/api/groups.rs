@@ -10,7 +10,7 @@ use natterjack_jsapi::response;
 use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
-use super::clustered::{LEADER_MAX, listed};
+use super::clustered::{LEADER_MAX, Later, listed};
 use super::{ApiTask, Request};
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{Changed, MetaGroup, Question, consumer_servers, copies};
@@ -30,10 +30,12 @@ impl ApiTask {
     ) -> bool {
         let done = match *call {
             ApiCall::StreamLeaderStepDown { stream } => {
-                step_down(&self.account, group, request, stream).await
+                self.step_down(group, request, call, stream, None);
+                return true;
             }
             ApiCall::ConsumerLeaderStepDown { stream, consumer } => {
-                consumer_step_down(&self.account, group, request, stream, consumer).await
+                self.step_down(group, request, call, stream, Some(consumer));
+                return true;
             }
             ApiCall::StreamPeerRemove { stream } | ApiCall::StreamPeerEvacuate { stream } => {
                 match wanted_peer(&self.account, request, call) {
@@ -61,6 +63,26 @@ impl ApiTask {
         }
         true
     }
+
+    /// Carries out a step-down in its own task: this server has to answer other requests until it has handed over.
+    fn step_down(
+        &self,
+        group: &Arc<MetaGroup>,
+        request: &Request,
+        call: &ApiCall<'_>,
+        stream: &str,
+        consumer: Option<&str>,
+    ) {
+        let later = Later::new(&self.account, group, request, call.response());
+        let (account, group, request) = (Arc::clone(&self.account), Arc::clone(group), request.clone());
+        let (stream, consumer) = (stream.to_owned(), consumer.map(str::to_owned));
+        tokio::spawn(async move {
+            later.finish(match consumer {
+                Some(name) => consumer_step_down(&account, &group, &request, &stream, &name).await,
+                None => step_down(&account, &group, &request, &stream).await,
+            });
+        });
+    }
 }
 
 /// Reads a step-down. As on nats-server, callers do so only for a stream or consumer that exists and has replicas.
@@ -72,7 +94,6 @@ fn wanted_step_down(account: &JsAccount, request: &Request) -> Result<StepDown, 
 struct ConsumerServers {
     stream: Arc<Stream>,
     id: u32,
-    name: String,
     /// Servers of the stream.
     members: BTreeSet<u64>,
     /// Members of the consumer's own group. Without one, all servers of the stream have its state.
@@ -96,7 +117,6 @@ impl ConsumerServers {
         let placed = known.flatten().ok_or(errors::CONSUMER_NOT_FOUND)?;
         let members = stream.replicas().members.all();
         Ok(Self {
-            name: name.to_owned(),
             id: placed.id,
             own: placed.own_servers.map(BTreeSet::from_iter),
             copies: copies(&placed.config, stream.config().retention, members.len()),
@@ -116,17 +136,7 @@ impl ConsumerServers {
     }
 
     async fn hand_over(self, group: &MetaGroup, next: u64) {
-        let name = self.name;
-        let is_done = self.stream.ask(move |task| task.hand_over(&name, next)).await;
-        if let (Some(false), Some(number)) = (is_done, group.held.group_of(&self.stream)) {
-            let question = Question::Yield {
-                group: number,
-                consumer: self.id,
-                to: next,
-            };
-            // As on nats-server, success does not promise another leader.
-            let _unanswered = group.ask::<()>(self.leader, &question).await;
-        }
+        group.move_consumer(&self.stream, self.id, next).await;
     }
 }
 
@@ -194,7 +204,7 @@ fn wanted_peer(account: &JsAccount, request: &Request, call: &ApiCall<'_>) -> Re
         .ok_or(errors::BAD_REQUEST)
 }
 
-/// Hands the leadership of a stream to another server.
+/// Hands the leadership of a stream to another server, and waits until that serves.
 async fn step_down(
     account: &JsAccount,
     group: &MetaGroup,
@@ -202,14 +212,16 @@ async fn step_down(
     name: &str,
 ) -> Result<(), ApiError> {
     let stream = account.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
-    let Some(member) = stream
-        .member()
-        .filter(|_| stream.replicas().members.all().len() > 1)
-    else {
+    if stream.replicas().members.all().len() < 2 {
         return Ok(());
-    };
+    }
     let wanted = wanted_step_down(account, request)?;
-    group.hand_over(&member, wanted.placement.as_ref()).await
+    let peers = group.peers.all();
+    group
+        .hand_over_stream(&stream, &peers, wanted.placement.as_ref())
+        .await?;
+    group.await_stream_leader(&stream, LEADER_MAX).await;
+    Ok(())
 }
 
 /// Replaces a server of a stream by another one.

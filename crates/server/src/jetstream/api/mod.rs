@@ -9,6 +9,7 @@ mod body;
 mod calls;
 mod clustered;
 mod consumer;
+mod election;
 mod groups;
 mod heading;
 mod list;
@@ -28,6 +29,7 @@ use natterjack_jetstream::has_api_level;
 use natterjack_jetstream::limits::LONG_MESSAGES_MIN;
 use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
+use tokio::time::timeout;
 
 use self::calls::{StreamCall, check_before, check_before_level, clustered_only, steps_down, stream_of};
 use self::heading::identity;
@@ -150,11 +152,17 @@ pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<Requests
     let mut task = ApiTask {
         wire: account.wire(),
         mailbox: Arc::clone(&mailbox),
+        deferred: election::Deferred::new(),
         account,
     };
     let mut requests = Requests::default();
     loop {
-        mailbox.arrived().await;
+        if task.deferred.is_empty() {
+            mailbox.arrived().await;
+        } else {
+            let _either = timeout(election::POLL_INTERVAL, mailbox.arrived()).await;
+            task.serve_deferred().await;
+        }
         mailbox.take(&mut requests);
         for waiting in requests.drain() {
             match waiting {
@@ -179,6 +187,7 @@ struct ApiTask {
     account: Arc<JsAccount>,
     mailbox: Arc<Mailbox<Requests>>,
     wire: Wire,
+    deferred: election::Deferred,
 }
 
 impl ApiTask {

@@ -40,7 +40,7 @@ enum AnswerRole {
 }
 
 /// Calls that the leader of the meta group answers.
-const fn is_of_list(call: &ApiCall<'_>) -> bool {
+pub(super) const fn is_of_list(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
         ApiCall::Info
@@ -57,7 +57,7 @@ const fn is_of_list(call: &ApiCall<'_>) -> bool {
 }
 
 /// Calls that nobody answers in a cluster.
-const fn is_unknown(call: &ApiCall<'_>) -> bool {
+pub(super) const fn is_unknown(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
         ApiCall::TemplateCreate { .. }
@@ -68,7 +68,7 @@ const fn is_unknown(call: &ApiCall<'_>) -> bool {
 }
 
 /// Stream whose leader answers the call.
-const fn led<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
+pub(super) const fn led<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
     match *call {
         ApiCall::StreamSnapshot { stream }
         | ApiCall::StreamLeaderStepDown { stream }
@@ -160,7 +160,7 @@ impl ApiTask {
         };
         match self.speaks(&group, call) {
             AnswerRole::Answer => self.serve_here(request, call, Some(&group)).await,
-            AnswerRole::Silent => {}
+            AnswerRole::Silent => self.defer(&group, request, call),
             AnswerRole::Refuse(error) => {
                 let later = Later::new(&self.account, &group, request, call.response());
                 after_leaders(&group, move || later.refuse(&error));

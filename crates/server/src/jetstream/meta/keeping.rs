@@ -190,7 +190,7 @@ async fn place(assigned: &Assigned, group: &MetaGroup, replica: &Replica) -> Res
         if wanted.iter().any(|id| members.is_voter(*id)) {
             let mut staying = group.peers.all();
             staying.retain(|peer| wanted.contains(&peer.id));
-            let handed = group.hand_over_to(&member, &staying, None).await;
+            let handed = group.hand_over_stream(&replica.stream, &staying, None).await;
             return handed.map_err(|e| e.description.into_owned());
         }
         wanted.insert(me);

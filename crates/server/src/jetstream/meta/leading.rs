@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use natterjack_jetstream::meta::{Applied, Assigned, Entry};
 use natterjack_jsapi::stream::{ApiErrorJson, Placement, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
@@ -12,7 +12,6 @@ use natterjack_raft::member::{ServerId, server_key};
 use tokio::time::timeout;
 
 use super::group::MetaGroup;
-use super::held::Replica;
 use super::questions::Question;
 use crate::clock;
 use crate::peers::Peer;
@@ -20,7 +19,7 @@ use crate::peers::Peer;
 /// Streams that are moved to other servers in one round.
 const LOST_MAX: usize = 100;
 /// Longest time for a stopping server to hand over its leadership.
-const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// Interval of checks whether consumers have other leaders.
 const YIELD_LOOK: Duration = Duration::from_millis(10);
 /// Longest wait for the leader of a stream that is to check a configuration.
@@ -141,14 +140,28 @@ impl MetaGroup {
 
     /// Hands over every leadership of this server before it stops: publishers wait a moment instead of an election.
     pub(crate) async fn hand_over_all(&self) {
-        let led = self.held.all().into_iter().map(|(_, replica)| replica);
-        let led = led
-            .filter(Replica::has_successors)
-            .filter_map(|r| r.stream.member());
-        let all = led.chain(self.leads().then(|| self.member()));
-        let handed = all.map(|member| async move { self.hand_over(&member, None).await });
+        let (held, peers) = (self.held.all(), &self.peers.all());
+        let streams = held.iter().map(|(group, replica)| async move {
+            if replica.has_successors() {
+                let _failed = self.hand_over_stream(&replica.stream, peers, None).await;
+            } else {
+                self.return_consumers(*group, &replica.stream).await;
+            }
+        });
+        let meta = async {
+            if self.leads() {
+                let _failed = self.hand_over(&self.member(), None).await;
+            }
+        };
+        let all = async {
+            join3(join_all(streams), meta, self.hand_over_consumers()).await;
+            let offers = held
+                .iter()
+                .map(|(_, replica)| Self::await_pull_offers(&replica.stream));
+            join_all(offers).await;
+        };
         // A leader that is not ready is replaced by an election.
-        let _late = timeout(HAND_OVER_MAX, join(join_all(handed), self.hand_over_consumers())).await;
+        let _late = timeout(HAND_OVER_MAX, all).await;
     }
 
     /// Has the consumers' own groups that are led from here log their last acks and change their leaders.
@@ -230,7 +243,7 @@ impl MetaGroup {
 }
 
 /// Servers that may lead after `me`, the likeliest first.
-fn successors(
+pub(super) fn successors(
     peers: &[Peer],
     me: ServerId,
     voters: &std::collections::BTreeSet<ServerId>,

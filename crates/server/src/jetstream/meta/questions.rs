@@ -21,6 +21,7 @@ use super::comparing::Content;
 use super::consumer_names::Cursor;
 use super::founding::seen;
 use super::group::MetaGroup;
+use super::handover::HandoverRequest;
 use super::held::Replica;
 use super::infos;
 use crate::clock;
@@ -127,6 +128,13 @@ pub(crate) enum Question {
     },
     /// Answers a request on a consumer that it serves for the leader of the stream: `Option<String>`.
     Consumer(ConsumerRequest),
+    /// A step in the handover of a stream's consumers: `Option<bool>`.
+    Handover {
+        /// The group of the stream.
+        group: u64,
+        /// The step.
+        request: HandoverRequest,
+    },
     /// Has it hand a consumer's own group over, if it leads that: `()`.
     Yield {
         /// The group of the stream.
@@ -386,6 +394,7 @@ impl MetaGroup {
                 names,
                 applied,
             } => to_vec(&self.consumers_here(group, names, applied).await),
+            Question::Handover { group, request } => to_vec(&self.on_handover(from, group, request).await),
             Question::Yield { group, consumer, to } => to_vec(&self.yield_consumer(group, consumer, to)),
             Question::Doom { group, consumer } => {
                 to_vec(&self.commit_doom(&Entry::Doom { group, consumer }).await)

@@ -97,6 +97,9 @@ impl StreamTask {
 
     /// Makes a last checkpoint before the server stops, if that speeds up the next start.
     pub(in crate::jetstream) fn stop(&mut self) {
+        self.is_off = true;
+        crate::jetstream::services::silence(&self.stream, &self.wire.lane.account);
+        self.stop_offering_pulls();
         self.leave();
         self.group.stop(&mut self.wire);
         // Collects a finished checkpoint, which would block the next.

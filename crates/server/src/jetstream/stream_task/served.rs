@@ -122,11 +122,8 @@ impl StreamTask {
         }
     }
 
-    /// Hands the consumer `name` to `server`. Returns `false` if it has a group of its own that another server leads.
-    pub(in crate::jetstream) fn hand_over(&mut self, name: &str, server: ServerId) -> bool {
-        let Some(id) = self.group.consumers().lookup(name) else {
-            return true;
-        };
+    /// Hands consumer `id` to `server`. Returns `false` if it has a group of its own that another server leads.
+    pub(in crate::jetstream) fn hand_over(&mut self, id: u32, server: ServerId) -> bool {
         if self.group.consumer_group(id).is_some() {
             return self.group.yield_group(id, server);
         }

@@ -1,0 +1,144 @@
+//! Moves waiting pull requests to the server that serves a consumer next, and pauses deliveries before such a move.
+
+use super::checkpoint::{put, put_bytes, take, take_bytes};
+use super::pull::{Waiting, status};
+use super::{Consumers, MOVED};
+use crate::clock::Now;
+use crate::effect::Effects;
+
+/// The waiting pull requests of one consumer, apart from the server that received them.
+#[derive(Debug, Clone, Default)]
+pub struct WaitingPulls(pub(super) Vec<Waiting>);
+
+impl WaitingPulls {
+    /// Encodes the requests for another server. Times are relative to `now`, since monotonic clocks differ.
+    #[must_use]
+    pub fn encode(&self, now: Now) -> Vec<u8> {
+        let mut out = Vec::new();
+        for pull in &self.0 {
+            put_bytes(&mut out, &pull.reply);
+            put_bytes(&mut out, pull.id.as_bytes());
+            let numbers = [
+                pull.left,
+                pull.unnamed,
+                pull.bytes,
+                u64::from(pull.bytes_limited),
+                pull.expires.map_or(0, |at| at.saturating_sub(now.mono_ns).max(1)),
+                u64::from(pull.no_wait),
+                pull.delivered,
+                pull.heartbeat,
+                pull.next_heartbeat.saturating_sub(now.mono_ns),
+                pull.min_pending,
+                pull.min_ack_pending,
+                pull.priority.cast_unsigned(),
+                u64::from(pull.grouped),
+            ];
+            for number in numbers {
+                put(&mut out, number);
+            }
+        }
+        out
+    }
+
+    /// Reads what [`Self::encode`] wrote; `None` if it is malformed.
+    #[must_use]
+    pub fn decode(mut bytes: &[u8], now: Now) -> Option<Self> {
+        let (bytes, mut pulls) = (&mut bytes, Vec::new());
+        let after = |delay: u64| now.mono_ns.saturating_add(delay);
+        while !bytes.is_empty() {
+            pulls.push(Waiting {
+                reply: take_bytes(bytes)?.to_vec(),
+                id: String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?,
+                left: take(bytes).filter(|left| *left > 0)?,
+                unnamed: take(bytes)?,
+                bytes: take(bytes)?,
+                bytes_limited: take(bytes)? != 0,
+                expires: Some(take(bytes)?).filter(|delay| *delay > 0).map(after),
+                no_wait: take(bytes)? != 0,
+                delivered: take(bytes)?,
+                heartbeat: take(bytes)?,
+                next_heartbeat: after(take(bytes)?),
+                min_pending: take(bytes)?,
+                min_ack_pending: take(bytes)?,
+                priority: take(bytes)?.cast_signed(),
+                grouped: take(bytes)? != 0,
+            });
+        }
+        Some(Self(pulls))
+    }
+
+    /// Drops requests that have expired or whose client is gone. Returns whether any is left.
+    pub fn retain_live(&mut self, now: Now, fx: &dyn Effects) -> bool {
+        self.0
+            .retain(|pull| !pull.is_expired(now) && fx.has_interest(&pull.reply, None));
+        !self.0.is_empty()
+    }
+
+    /// Ends the requests with `409 Leadership Change`, once for each reply subject: nats.go refills its whole buffer at
+    /// every such status.
+    pub fn end(mut self, fx: &mut dyn Effects) {
+        self.0.sort_by(|a, b| a.reply.cmp(&b.reply));
+        self.0.dedup_by(|next, first| {
+            let is_same = next.reply == first.reply;
+            if is_same {
+                first.left = first.left.saturating_add(next.left);
+                first.bytes = first.bytes.saturating_add(next.bytes);
+            }
+            is_same
+        });
+        for pull in self.0 {
+            status(fx, &pull.reply, MOVED, &pull.rest());
+            // nats.js `consume`, which always asks for heartbeats, pulls again after a 408 but not after a 409.
+            if pull.heartbeat > 0 {
+                let nothing = "Nats-Pending-Messages: 0\r\nNats-Pending-Bytes: 0\r\n";
+                status(fx, &pull.reply, "408 Request Timeout", nothing);
+            }
+        }
+    }
+}
+
+impl Consumers {
+    /// A copy of the requests that wait at a consumer; `None` unless it is served here.
+    #[must_use]
+    pub fn waiting_pulls(&self, id: u32) -> Option<WaitingPulls> {
+        let consumer = self.get(id).filter(|consumer| !consumer.away)?;
+        Some(WaitingPulls(consumer.waiting.iter().cloned().collect()))
+    }
+
+    /// Whether a request with this reply subject waits at a consumer.
+    #[must_use]
+    pub fn has_pull(&self, id: u32, reply: &[u8]) -> bool {
+        self.get(id)
+            .is_some_and(|consumer| consumer.waiting.iter().any(|pull| pull.reply == reply))
+    }
+
+    /// Continues the requests of the consumer's previous server, ahead of newer ones of the same priority.
+    pub fn adopt_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now) {
+        let Some(consumer) = self.here_mut(id) else { return };
+        for pull in pulls.0.into_iter().rev() {
+            consumer.waiting.push_front(pull);
+        }
+        consumer.sort_pulls();
+        consumer.idle_since = Some(now.mono_ns);
+        consumer.runnable = true;
+        self.touch(id, now);
+    }
+
+    /// Stops the deliveries of a consumer until `until_ns`, monotonic, and has its changes logged without delay.
+    pub fn pause_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
+        if let Some(consumer) = self.here_mut(id) {
+            consumer.hold_until = consumer.hold_until.max(until_ns);
+            consumer.urgent |= !consumer.deltas.is_empty();
+            self.touch(id, now);
+        }
+    }
+
+    /// Ends the pause of a consumer that [`Self::pause_deliveries`] began with the same `until_ns`.
+    pub fn resume_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
+        if let Some(consumer) = self.here_mut(id).filter(|c| c.hold_until == until_ns) {
+            consumer.hold_until = 0;
+            consumer.runnable = true;
+            self.touch(id, now);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Defers API requests while the group that answers them elects a leader.
+//!
+//! Every server receives each request. A member that knows of no live leader keeps it, answers it if it wins the election,
+//! and drops it if another one does.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use natterjack_jsapi::{ApiCall, errors};
+use natterjack_raft::member::Status;
+
+use super::calls::steps_down;
+use super::speaks::{is_of_list, is_unknown, led};
+use super::{ApiTask, Request};
+use crate::clock;
+use crate::jetstream::meta::MetaGroup;
+
+/// Longest wait for a leader, nanoseconds. Official clients give up after 5 s.
+const WAIT_NS: u64 = 4_000_000_000;
+/// Most deferred requests of an account, and the largest body of one in bytes. Others get no answer.
+const REQUESTS_MAX: usize = 1024;
+const BODY_BYTES_MAX: usize = 16 * 1024;
+/// Interval of checks whether an election has ended.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Deferred requests with their deadlines, oldest first.
+pub(super) type Deferred = VecDeque<(Request, u64)>;
+
+/// The group whose election a request waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Electing {
+    Meta,
+    Stream,
+}
+
+impl ApiTask {
+    /// The group that would answer `call`, if this server is a member and knows of no leader that serves.
+    fn electing(&self, meta: &MetaGroup, call: &ApiCall<'_>) -> Option<Electing> {
+        // The new leader must not repeat the step-down that caused the election.
+        if is_unknown(call) || steps_down(call) || meta.peers.is_removed() {
+            return None;
+        }
+        let lacks_leader = |status: Status| {
+            let is_other = |id| id != meta.peers.me() && meta.peers.is_online(id);
+            !status.leader.is_some_and(is_other)
+        };
+        let stream = if is_of_list(call) { None } else { Some(led(call)?) };
+        let account = &self.account.account.name;
+        let group = stream.and_then(|name| meta.read(|registry| Some(registry.stream(account, name)?.group)));
+        let Some(group) = group else {
+            let is_electing = !meta.leads() && !meta.lacks_leader() && lacks_leader(meta.status());
+            return is_electing.then_some(Electing::Meta);
+        };
+        let replica = meta.held.get(group)?;
+        let is_electing = !replica.leads() && !replica.speaks_without_quorum();
+        (is_electing && lacks_leader(replica.stream.replicas())).then_some(Electing::Stream)
+    }
+
+    /// Keeps a request that this server does not answer now, if it may after an election.
+    pub(super) fn defer(&mut self, meta: &MetaGroup, request: &Request, call: &ApiCall<'_>) {
+        let fits = self.deferred.len() < REQUESTS_MAX && request.body.len() <= BODY_BYTES_MAX;
+        if fits && self.electing(meta, call).is_some() {
+            // Without its claim, so that requests about other streams are not slowed down.
+            let request = Request {
+                claim: None,
+                ..request.clone()
+            };
+            self.deferred.push_back((request, clock::mono() + WAIT_NS));
+        }
+    }
+
+    /// Handles the deferred requests whose election has ended or whose time is over.
+    pub(super) async fn serve_deferred(&mut self) {
+        let Some(meta) = self.account.jetstream.group().cloned() else {
+            return;
+        };
+        for (request, until_ns) in std::mem::take(&mut self.deferred) {
+            let Some(call) = ApiCall::parse(&request.rest) else {
+                continue;
+            };
+            match self.electing(&meta, &call) {
+                None => self.serve(&request).await,
+                Some(_) if clock::mono() < until_ns => self.deferred.push_back((request, until_ns)),
+                // As on nats-server, a restore gets no answer without a leader.
+                Some(Electing::Meta) if !matches!(call, ApiCall::StreamRestore { .. }) => {
+                    self.refuse(&request, call.response(), &errors::CLUSTER_NOT_AVAIL);
+                }
+                Some(_) => {}
+            }
+        }
+    }
+}

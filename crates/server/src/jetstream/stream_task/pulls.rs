@@ -1,0 +1,206 @@
+//! Carries pull requests over a change of the server that serves their consumer.
+//!
+//! A server that stops serving a consumer offers the waiting requests to the others, and the successor continues them. In
+//! case it crashes instead, it keeps the other replicas supplied with copies. These lag behind the deliveries, so a successor
+//! ends them with a status rather than send a client more than it asked for.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use natterjack_jetstream::consumer::WaitingPulls;
+use natterjack_jsapi::ack::AckSubject;
+
+use super::{Log, StreamTask};
+use crate::clock;
+use crate::jetstream::meta::{Encoded, MetaGroup, MissedRequest};
+use crate::router::message::Routed;
+
+/// Least time between two updates of the copies.
+const SHARE_INTERVAL: Duration = Duration::from_millis(10);
+/// Time that a successor leaves its predecessor to offer the requests themselves.
+const OFFER_DELAY: Duration = Duration::from_millis(150);
+/// Least number of consumers with copies at which dead requests are dropped.
+const PRUNE_MIN: usize = 64;
+/// Most pulls and acks that are kept during the move of a consumer.
+const MISSED_MAX: usize = 4096;
+/// Largest body of those, bytes.
+const MISSED_BYTES_MAX: usize = 512;
+
+/// Pull requests that do not wait at a consumer here.
+#[derive(Default)]
+pub(super) struct Pulls {
+    /// Copies of the requests that wait at other servers, by consumer.
+    copies: HashMap<u32, WaitingPulls>,
+    prune_at: usize,
+    /// Consumers with requests of which the other replicas have no copies yet.
+    unshared: BTreeSet<u32>,
+    is_sharing: bool,
+    /// Pulls and acks for consumers that are moving, which the stream's leader keeps for their next server.
+    missed: HashMap<u32, Vec<MissedRequest>>,
+}
+
+impl StreamTask {
+    /// The meta group, and the number of the stream's group in it.
+    fn meta_group(&self) -> Option<(Arc<MetaGroup>, u64)> {
+        let Log::Member(part) = &self.log else { return None };
+        let meta = Arc::clone(part.account.upgrade()?.jetstream.group()?);
+        Some((meta, part.network.group()?))
+    }
+
+    fn serves_consumer(&mut self, id: u32) -> bool {
+        let consumers = self.group.consumers();
+        !self.is_off && consumers.get(id).is_some() && consumers.served_by(id).is_none()
+    }
+
+    /// Passes a pull request to its consumer.
+    pub(super) fn take_pull(&mut self, id: u32, reply: &[u8], body: &[u8]) {
+        self.group.on_pull(id, clock::now(), reply, body, &mut self.wire);
+        if self.wire.moved_pulls.is_some() {
+            self.pulls.unshared.insert(id);
+        }
+    }
+
+    /// Sends copies of new requests to the other replicas, unless earlier ones are on their way.
+    pub(super) fn share_pulls(&mut self) {
+        if self.pulls.is_sharing || self.pulls.unshared.is_empty() {
+            return;
+        }
+        let ids = std::mem::take(&mut self.pulls.unshared);
+        let Some((meta, group)) = self.meta_group() else {
+            return;
+        };
+        let (consumers, now) = (self.group.consumers(), clock::now());
+        let encode = |id| Some((id, Encoded::new(&consumers.waiting_pulls(id)?.encode(now))));
+        let copies = ids.into_iter().filter_map(encode).collect();
+        self.pulls.is_sharing = true;
+        let stream = Arc::clone(&self.stream);
+        tokio::spawn(async move {
+            meta.share_pulls(group, copies).await;
+            clock::pause(SHARE_INTERVAL).await;
+            stream.call(|task| task.pulls.is_sharing = false);
+        });
+    }
+
+    /// Keeps copies of the requests that wait at another server.
+    pub(in crate::jetstream) fn keep_pull_copies(&mut self, copies: &[(u32, Encoded)]) {
+        let now = clock::now();
+        let decode = |(id, pulls): &(u32, Encoded)| Some((*id, WaitingPulls::decode(&pulls.bytes(), now)?));
+        let pulls = &mut self.pulls;
+        pulls.copies.extend(copies.iter().filter_map(decode));
+        if pulls.copies.len() > pulls.prune_at {
+            pulls
+                .copies
+                .retain(|_, copies| copies.retain_live(now, &self.wire));
+            pulls.prune_at = PRUNE_MIN.max(2 * pulls.copies.len());
+        }
+    }
+
+    /// Ends the requests that waited at the previous server of consumer `id`, unless that server offers them soon.
+    pub(in crate::jetstream) fn end_orphaned_pulls(&self, id: u32) {
+        if !self.pulls.copies.contains_key(&id) {
+            return;
+        }
+        let stream = Arc::clone(&self.stream);
+        tokio::spawn(async move {
+            clock::pause(OFFER_DELAY).await;
+            stream.call(move |task| {
+                if task.serves_consumer(id)
+                    && let Some(mut pulls) = task.pulls.copies.remove(&id)
+                    && pulls.retain_live(clock::now(), &task.wire)
+                {
+                    pulls.end(&mut task.wire);
+                }
+            });
+        });
+    }
+
+    /// Offers the requests of consumers that left this server to their successors. Ends those that nobody takes.
+    pub(in crate::jetstream) fn offer_pulls(&mut self) {
+        let moved = self.wire.moved_pulls.as_mut().map(std::mem::take);
+        for (id, pulls) in moved.into_iter().flatten() {
+            let Some((meta, group)) = self.meta_group() else {
+                pulls.end(&mut self.wire);
+                continue;
+            };
+            let (stream, mut wire) = (Arc::clone(&self.stream), self.wire.sibling());
+            stream.pull_offers.fetch_add(1, Ordering::AcqRel);
+            tokio::spawn(async move {
+                if !meta.offer_pulls(group, id, &pulls).await {
+                    pulls.end(&mut wire);
+                    wire.lane.flush();
+                }
+                stream.pull_offers.fetch_sub(1, Ordering::AcqRel);
+            });
+        }
+    }
+
+    /// Has requests end at once from now on, since this server will not be there to see an offer through.
+    pub(super) fn stop_offering_pulls(&mut self) {
+        self.offer_pulls();
+        self.wire.moved_pulls = None;
+    }
+
+    /// Continues the requests that another server offers; `None` unless this server serves their consumer.
+    pub(in crate::jetstream) fn adopt_pulls(&mut self, id: u32, pulls: &Encoded) -> Option<bool> {
+        self.pulls.copies.remove(&id);
+        let now = clock::now();
+        let pulls = WaitingPulls::decode(&pulls.bytes(), now).filter(|_| self.serves_consumer(id))?;
+        self.group.consumers().adopt_pulls(id, pulls, now);
+        self.pulls.unshared.insert(id);
+        Some(true)
+    }
+
+    /// Begins to keep the pulls and acks for consumer `id` that this server cannot handle. Drops the pulls kept so far:
+    /// the consumer's present server has got them too.
+    pub(in crate::jetstream) fn collect_missed(&mut self, id: u32) {
+        let missed = self.pulls.missed.entry(id).or_default();
+        missed.retain(|request| request.ack_subject.is_some());
+        self.stream.has_moving_consumers.store(true, Ordering::Release);
+    }
+
+    /// Ends [`Self::collect_missed`], and returns what was kept.
+    pub(in crate::jetstream) fn take_missed(&mut self, id: u32) -> Vec<MissedRequest> {
+        let missed = self.pulls.missed.remove(&id).unwrap_or_default();
+        let is_any_left = !self.pulls.missed.is_empty();
+        self.stream
+            .has_moving_consumers
+            .store(is_any_left, Ordering::Release);
+        missed
+    }
+
+    /// Returns whether another server serves consumer `id`, and keeps the pull or ack if the consumer is moving.
+    pub(super) fn misses(&mut self, id: u32, message: &Routed<'_>, is_ack: bool) -> bool {
+        if self.group.consumers().served_by(id).is_none() {
+            return false;
+        }
+        if let Some(missed) = self.pulls.missed.get_mut(&id)
+            && missed.len() < MISSED_MAX
+            && message.payload().len() <= MISSED_BYTES_MAX
+        {
+            missed.push(MissedRequest {
+                ack_subject: is_ack.then(|| Encoded::new(message.subject)),
+                reply: message.reply.map(Encoded::new),
+                body: Encoded::new(message.payload()),
+            });
+        }
+        true
+    }
+
+    /// Handles the pulls and acks that arrived while consumer `id` moved here; `None` if it is not here yet.
+    pub(in crate::jetstream) fn replay_missed(&mut self, id: u32, missed: &[MissedRequest]) -> Option<bool> {
+        self.serves_consumer(id).then_some(())?;
+        for request in missed {
+            let (reply, body) = (request.reply.as_ref().map(Encoded::bytes), request.body.bytes());
+            let subject = request.ack_subject.as_ref().map(Encoded::bytes);
+            if let Some(ack) = subject.as_deref().and_then(AckSubject::parse) {
+                let body = (body.as_slice(), reply.as_deref());
+                self.group.on_ack(id, clock::now(), &ack, body, &mut self.wire);
+            } else if let Some(reply) = reply.filter(|reply| !self.group.consumers().has_pull(id, reply)) {
+                self.take_pull(id, &reply, &body);
+            }
+        }
+        Some(true)
+    }
+}

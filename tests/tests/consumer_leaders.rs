@@ -685,8 +685,8 @@ fn the_successor_of_a_killed_leader_ends_its_pulls() -> Outcome {
         next_message(&mut inbox).await?;
         next_message(&mut inbox).await?;
         servers[first].kill().await?;
-        let ended = next_message(&mut inbox);
-        assert_eq!(ended.await?.description.as_deref(), Some("Leadership Change"));
+        let ended = next_message(&mut inbox).await?;
+        assert_eq!(ended.description.as_deref(), Some("Leadership Change"));
         let again = next_message(&mut inbox).await?;
         assert_eq!(again.description.as_deref(), Some("Request Timeout"));
         Ok(())

@@ -299,9 +299,11 @@ impl MetaGroup {
     ) -> Option<bool> {
         let stream = self.held.get(group)?.stream;
         match request {
-            HandoverRequest::Copies(copies) => stream.call(move |task| task.keep_pull_copies(&copies)),
+            HandoverRequest::Copies(copies) => stream.call(move |task| task.keep_pull_copies(from, &copies)),
             HandoverRequest::Offer { consumer, pulls } => {
-                return stream.ask(move |task| task.adopt_pulls(consumer, &pulls)).await?;
+                return stream
+                    .ask(move |task| task.adopt_pulls(from, consumer, &pulls))
+                    .await?;
             }
             HandoverRequest::Replay { consumer, missed } => {
                 return stream

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use natterjack_jetstream::consumer::WaitingPulls;
 use natterjack_jsapi::ack::AckSubject;
+use natterjack_raft::member::ServerId;
 
 use super::{Log, StreamTask};
 use crate::clock;
@@ -19,6 +20,8 @@ use crate::router::message::Routed;
 
 /// Least time between two updates of the copies.
 const SHARE_INTERVAL: Duration = Duration::from_millis(10);
+/// Interval at which copies are sent again, for replicas that missed them or have restarted.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 /// Time that a successor leaves its predecessor to offer the requests themselves.
 const OFFER_DELAY: Duration = Duration::from_millis(150);
 /// Least number of consumers with copies at which dead requests are dropped.
@@ -31,12 +34,14 @@ const MISSED_BYTES_MAX: usize = 512;
 /// Pull requests that do not wait at a consumer here.
 #[derive(Default)]
 pub(super) struct Pulls {
-    /// Copies of the requests that wait at other servers, by consumer.
-    copies: HashMap<u32, WaitingPulls>,
+    /// Copies of the requests that wait at other servers, by consumer, each with its server.
+    copies: HashMap<u32, (ServerId, WaitingPulls)>,
     prune_at: usize,
     /// Consumers with requests of which the other replicas have no copies yet.
     unshared: BTreeSet<u32>,
     is_sharing: bool,
+    /// Consumers whose copies are sent again later. A timer runs while there are any.
+    to_refresh: BTreeSet<u32>,
     /// Pulls and acks for consumers that are moving, which the stream's leader keeps for their next server.
     missed: HashMap<u32, Vec<MissedRequest>>,
 }
@@ -71,9 +76,17 @@ impl StreamTask {
         let Some((meta, group)) = self.meta_group() else {
             return;
         };
-        let (consumers, now) = (self.group.consumers(), clock::now());
-        let encode = |id| Some((id, Encoded::new(&consumers.waiting_pulls(id)?.encode(now))));
-        let copies = ids.into_iter().filter_map(encode).collect();
+        let mut copies = Vec::new();
+        for id in ids {
+            let Some(pulls) = self.group.consumers().waiting_pulls(id) else {
+                continue;
+            };
+            let pulls = pulls.encode(clock::now());
+            if !pulls.is_empty() {
+                self.refresh_later(id);
+            }
+            copies.push((id, Encoded::new(&pulls)));
+        }
         self.pulls.is_sharing = true;
         let stream = Arc::clone(&self.stream);
         tokio::spawn(async move {
@@ -83,16 +96,28 @@ impl StreamTask {
         });
     }
 
-    /// Keeps copies of the requests that wait at another server.
-    pub(in crate::jetstream) fn keep_pull_copies(&mut self, copies: &[(u32, Encoded)]) {
+    fn refresh_later(&mut self, id: u32) {
+        if self.pulls.to_refresh.is_empty() {
+            let stream = Arc::clone(&self.stream);
+            tokio::spawn(async move {
+                clock::pause(REFRESH_INTERVAL).await;
+                stream.call(|task| task.pulls.unshared.append(&mut task.pulls.to_refresh));
+            });
+        }
+        self.pulls.to_refresh.insert(id);
+    }
+
+    /// Keeps copies of the requests that wait at server `from`.
+    pub(in crate::jetstream) fn keep_pull_copies(&mut self, from: ServerId, copies: &[(u32, Encoded)]) {
         let now = clock::now();
-        let decode = |(id, pulls): &(u32, Encoded)| Some((*id, WaitingPulls::decode(&pulls.bytes(), now)?));
+        let decode =
+            |(id, pulls): &(u32, Encoded)| Some((*id, (from, WaitingPulls::decode(&pulls.bytes(), now)?)));
         let pulls = &mut self.pulls;
         pulls.copies.extend(copies.iter().filter_map(decode));
         if pulls.copies.len() > pulls.prune_at {
             pulls
                 .copies
-                .retain(|_, copies| copies.retain_live(now, &self.wire));
+                .retain(|_, (_, copies)| copies.retain_live(now, &self.wire));
             pulls.prune_at = PRUNE_MIN.max(2 * pulls.copies.len());
         }
     }
@@ -107,7 +132,7 @@ impl StreamTask {
             clock::pause(OFFER_DELAY).await;
             stream.call(move |task| {
                 if task.serves_consumer(id)
-                    && let Some(mut pulls) = task.pulls.copies.remove(&id)
+                    && let Some((_, mut pulls)) = task.pulls.copies.remove(&id)
                     && pulls.retain_live(clock::now(), &task.wire)
                 {
                     pulls.end(&mut task.wire);
@@ -142,9 +167,22 @@ impl StreamTask {
         self.wire.moved_pulls = None;
     }
 
-    /// Continues the requests that another server offers; `None` unless this server serves their consumer.
-    pub(in crate::jetstream) fn adopt_pulls(&mut self, id: u32, pulls: &Encoded) -> Option<bool> {
-        self.pulls.copies.remove(&id);
+    /// Continues the requests that server `from` offers; `None` unless this server serves their consumer.
+    pub(in crate::jetstream) fn adopt_pulls(
+        &mut self,
+        from: ServerId,
+        id: u32,
+        pulls: &Encoded,
+    ) -> Option<bool> {
+        // The successor's own copies may have overtaken the offer.
+        if self
+            .pulls
+            .copies
+            .get(&id)
+            .is_some_and(|(server, _)| *server == from)
+        {
+            self.pulls.copies.remove(&id);
+        }
         let now = clock::now();
         let pulls = WaitingPulls::decode(&pulls.bytes(), now).filter(|_| self.serves_consumer(id))?;
         self.group.consumers().adopt_pulls(id, pulls, now);

@@ -31,6 +31,8 @@ use crate::peers::Peer;
 const INTEREST_DELAY: Duration = Duration::from_millis(30);
 /// Longest wait for one step of a handover.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for a successor to take waiting pulls; it includes the election.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest pause of deliveries, should a handover never end, nanoseconds.
 const PAUSE_NS: u64 = 3_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -274,7 +276,7 @@ impl MetaGroup {
         let pulls = Encoded::new(&pulls.encode(clock::now()));
         let request = HandoverRequest::Offer { consumer, pulls };
         let question = Question::Handover { group, request };
-        let taken = self.await_leader::<bool>(&assigned, &question, STEP_TIMEOUT);
+        let taken = self.await_leader::<bool>(&assigned, &question, OFFER_TIMEOUT);
         taken.await.is_some()
     }
 

@@ -153,15 +153,14 @@ impl MetaGroup {
                 let _failed = self.hand_over(&self.member(), None).await;
             }
         };
-        let all = async {
-            join3(join_all(streams), meta, self.hand_over_consumers()).await;
-            let offers = held
-                .iter()
-                .map(|(_, replica)| Self::await_pull_offers(&replica.stream));
-            join_all(offers).await;
-        };
+        let all = join3(join_all(streams), meta, self.hand_over_consumers());
         // A leader that is not ready is replaced by an election.
         let _late = timeout(HAND_OVER_MAX, all).await;
+        // Offers have their own timeout, after which clients get a status.
+        let offers = held
+            .iter()
+            .map(|(_, replica)| Self::await_pull_offers(&replica.stream));
+        join_all(offers).await;
     }
 
     /// Has the consumers' own groups that are led from here log their last acks and change their leaders.

@@ -24,7 +24,7 @@ pub(crate) const LANGUAGES: [&str; 3] = ["go", "python", "node"];
 /// The publisher, the writer of the bucket, and the four kinds of consumers.
 pub(crate) const ROLES: [&str; 6] = ["publish", "put", "pull", "push", "ordered", "watch"];
 
-/// What one role of a probe has seen since the last [`Probe::reset`].
+/// The pause and counts of one role of a probe since the last [`Probe::reset`].
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Figures {
     pub(crate) longest_pause: Duration,

@@ -9,6 +9,7 @@ mod copies;
 mod failover;
 mod offline_consumers;
 mod outages;
+mod raft_channels;
 mod repairs;
 mod replicas;
 mod rescue;

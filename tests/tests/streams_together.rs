@@ -9,8 +9,6 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// First byte of a TLS alert.
-const ALERT: u8 = 21;
 /// Three servers start, elect and serve, on a busy machine.
 const LIMIT: Duration = Duration::from_secs(120);
 /// Servers of a cluster agree within this time.
@@ -193,7 +191,7 @@ fn streams_are_kept_together_over_tls() -> Outcome {
         let servers = cluster_with(3, "", &tls).await?;
         create(&servers[0], "S", 3).await?;
         fill(&servers[0].jetstream().await?, "S", 1..=50).await?;
-        // A client that does not encrypt is sent away with an alert.
+        // The entrance of 6d73180 is closed while no such server runs.
         let log = servers[0].log()?;
         let (_, rest) = log
             .split_once("Listening for route connections on ")
@@ -204,8 +202,7 @@ fn streams_are_kept_together_over_tls() -> Outcome {
             .await?;
         let mut said = Vec::new();
         let _closed = plain.read_to_end(&mut said).await;
-        let said = said.strip_prefix(b"+OK\r\n").ok_or("no answer")?;
-        assert_eq!(said.first(), Some(&ALERT), "{said:?}");
+        assert_eq!(said, b"");
         Ok(())
     })
 }

@@ -77,6 +77,12 @@ impl Refused {
     }
 }
 
+impl From<Refused> for io::Error {
+    fn from(refused: Refused) -> Self {
+        Self::other(refused.text.unwrap_or_else(|| refused.reason.text().to_owned()))
+    }
+}
+
 /// A line of a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Heard {
@@ -246,6 +252,17 @@ impl ServerLink {
     /// Whether received bytes wait to be parsed.
     pub(crate) fn has_unread(&self) -> bool {
         !self.buffer.is_empty()
+    }
+
+    /// Takes the received bytes that wait to be parsed.
+    pub(crate) fn take_unread(&mut self) -> Bytes {
+        std::mem::take(&mut self.buffer).freeze()
+    }
+
+    /// Hands the connection to another protocol, with its revalidation and its unread bytes.
+    pub(crate) fn detach(&mut self) -> Self {
+        let rest = Self::new(Arc::clone(&self.conn), self.keepalive.clone(), 0);
+        std::mem::replace(self, rest)
     }
 
     /// Waits for the next line of a handshake, until `deadline`; answers signs of life meanwhile.

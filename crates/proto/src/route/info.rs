@@ -200,7 +200,10 @@ pub struct RouteInfo {
     /// `host:port` at which other servers with JetStream reach it. Only Natterjack sends it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub nj_raft: String,
-    /// Such addresses of its cluster's other servers, by server name.
+    /// Whether it opens raft channels on its route and gateway ports, as [`RouteConnect::nj_raft_name`] asks. Only Natterjack sends it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub nj_raft_channels: bool,
+    /// Addresses like [`Self::nj_raft`] of its cluster's other servers, by server name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nj_peers: BTreeMap<String, String>,
     /// Whether it keeps the one that the server with the smaller id made, of two connections made at the same time. Only
@@ -282,6 +285,9 @@ pub struct RouteConnect {
     /// Name of the connecting cluster, between gateways.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
+    /// The server's name, if the connection is to carry raft traffic after its login. Only Natterjack sends it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub nj_raft_name: String,
 }
 
 impl std::fmt::Debug for RouteConnect {

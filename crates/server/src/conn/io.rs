@@ -1,6 +1,7 @@
 //! The socket under a connection, as the few calls the connection needs. Never buffers, except where it is encrypted or compressed.
 
 pub(crate) mod s2;
+pub(crate) mod stream;
 pub(crate) mod tls;
 pub(crate) mod websocket;
 

@@ -6,7 +6,7 @@ const FIRST_NS: u64 = 2_000_000_000;
 const ROUND_TRIP_AGE_NS: u64 = 3_600_000_000_000;
 
 /// Keepalive of one connection; times are monotonic nanoseconds.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Keepalive {
     interval: u64,
     limit: u32,

@@ -1,6 +1,5 @@
 //! An inbound gateway connection: announces this cluster's interest, and receives messages.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,15 +7,14 @@ use bytes::Bytes;
 use natterjack_proto::encode;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, RouteConnect, RouteInfo, RouteOp};
-use tokio::net::TcpStream;
 
 use super::interest::asks_cluster;
-use super::{Gateways, Inbound, log_end};
+use super::{Gateways, Inbound, channel, log_end};
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::listen::{Incoming, Listener};
 use crate::login::revalidate::admit_server;
-use crate::peers::shared_port;
+use crate::peers::legacy::{self, Arrival};
 use crate::remote::{self, Lanes};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
@@ -44,42 +42,43 @@ struct Task {
 pub(super) async fn accept(server: Arc<Server>, gateways: Arc<Gateways>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
-        let Some(slot) = Slot::try_take(&server, Ports::Gateways, address.ip()) else {
+        let Some(counted) = Slot::try_take(&server, Ports::Gateways, address.ip()) else {
             continue;
         };
         let (server, gateways) = (Arc::clone(&server), Arc::clone(&gateways));
-        contained(serve(server, gateways, stream, address, slot), || {});
+        let arrival = Arrival {
+            stream,
+            address,
+            counted,
+        };
+        contained(serve(server, gateways, arrival), || {});
     }
 }
 
-async fn serve(
-    server: Arc<Server>,
-    gateways: Arc<Gateways>,
-    stream: TcpStream,
-    address: SocketAddr,
-    slot: Slot,
-) {
+async fn serve(server: Arc<Server>, gateways: Arc<Gateways>, arrival: Arrival) {
     let mut line = Vec::new();
     if gateways.tls.load().all.is_none() {
-        gateways.info(&server, stream.local_addr().ok()).encode(&mut line);
+        gateways
+            .info(&server, arrival.stream.local_addr().ok())
+            .encode(&mut line);
     }
     let deadline = clock::mono() + gateways.options.auth_timeout_ns;
     let limit = Duration::from_nanos(gateways.options.auth_timeout_ns);
-    let Some(stream) = shared_port::sort(&server, stream, address, &line, limit).await else {
+    let Some(arrival) = legacy::divert(&server, arrival, &line, limit).await else {
         return;
     };
-    let mut link = gateways.opened(&server, stream, address);
+    let mut link = gateways.opened(&server, arrival.stream, arrival.address);
     let label = link.conn.label();
     tracing::info!("{label} - Processing inbound gateway connection");
     let info = shake(&server, &gateways, &mut link, deadline).await;
-    drop(slot);
+    drop(arrival.counted);
     let info = match info {
-        Ok(info) => info,
-        Err(refused) => {
-            link.refuse(refused);
-            log_end(&link.conn, None);
-            return link.finish().await;
+        Ok(Purpose::Gateway(info)) => info,
+        Ok(Purpose::Raft(connect)) => {
+            let served = Box::pin(channel::serve(&server, &mut link, *connect)).await;
+            return end(&link, served.err()).await;
         }
+        Err(refused) => return end(&link, Some(refused)).await,
     };
     let (cluster, id) = (&info.gateway, &info.server_id);
     tracing::info!("{label} - Inbound gateway connection from {cluster:?} ({id}) registered");
@@ -104,13 +103,28 @@ async fn serve(
     task.link.finish().await;
 }
 
+/// Ends a connection that has not become a gateway.
+async fn end(link: &ServerLink, refused: Option<Refused>) {
+    if let Some(refused) = refused {
+        link.refuse(refused);
+    }
+    log_end(&link.conn, None);
+    link.finish().await;
+}
+
+/// What a server of another cluster has logged in for.
+enum Purpose {
+    Gateway(Box<RouteInfo>),
+    Raft(Box<RouteConnect>),
+}
+
 /// Sends INFO if TLS came first, and reads the other side's CONNECT.
 async fn shake(
     server: &Arc<Server>,
     gateways: &Gateways,
     link: &mut ServerLink,
     mut deadline: u64,
-) -> Result<RouteInfo, Refused> {
+) -> Result<Purpose, Refused> {
     let tls = gateways.tls.load_full();
     Box::pin(Gateways::encrypt(link, tls.all.as_ref(), None)).await?;
     if tls.all.is_some() {
@@ -132,21 +146,21 @@ async fn shake(
             Heard::Connect(json) if !is_admitted => {
                 let connect = RouteConnect::parse(&json).map_err(|_| violation())?;
                 Box::pin(check(server, gateways, link, &connect)).await?;
+                if !connect.nj_raft_name.is_empty() {
+                    gateways.check_name(server, link, &connect.nj_raft_name)?;
+                    return Ok(Purpose::Raft(Box::new(connect)));
+                }
                 is_admitted = true;
                 // The INFO of a large cluster is long.
                 link.early_max = after_login;
             }
             Heard::Info(json) if is_admitted => {
                 let info = RouteInfo::parse(&json).map_err(|_| violation())?;
-                if gateways.has_server(server, &info.server_name) {
-                    let (label, name) = (link.conn.label(), quote(info.server_name.as_bytes()));
-                    tracing::error!("{label} - Remote server has a duplicate name: {name}");
-                    return Err(Refused::silently(CloseReason::DuplicateServerName));
-                }
+                gateways.check_name(server, link, &info.server_name)?;
                 return if info.gateway.is_empty() {
                     Err(violation())
                 } else {
-                    Ok(info)
+                    Ok(Purpose::Gateway(Box::new(info)))
                 };
             }
             Heard::Error(text) => tracing::error!("{} - Gateway Error '{text}'", link.conn.label()),
@@ -227,7 +241,7 @@ impl Task {
         self.link.flush();
         self.gateways
             .meet(&self.server, &info.gateway, &info.gateway_urls, false);
-        self.gateways.meet_peers(&self.server, info);
+        self.gateways.meet_peers(&self.server, info, None);
         self.gateways.changed.notify_waiters();
     }
 

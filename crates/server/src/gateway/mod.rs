@@ -7,6 +7,7 @@
 //!   Lane::route ─▶ Target::Gateway ─▶ Gateway::pass_on ─▶ RMSG ─▶ inbound ─▶ Lane::take, but to no third cluster
 //! ```
 
+pub(crate) mod channel;
 mod dial;
 mod inbound;
 pub(crate) mod interest;
@@ -24,6 +25,7 @@ use arc_swap::ArcSwap;
 use natterjack_auth::account::ServiceImport;
 use natterjack_config::gateways;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
+use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, RouteInfo};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -35,7 +37,7 @@ use crate::listen;
 use crate::router::across::Across;
 use crate::router::sub::Sub;
 use crate::server::Server;
-use crate::server_link::say;
+use crate::server_link::{Refused, ServerLink, say};
 use crate::tls::Endpoint;
 use interest::Interest;
 use known::Known;
@@ -44,9 +46,6 @@ use replies::{PREFIX, hash};
 
 /// Version of the protocol between servers.
 const PROTOCOL: i32 = 3;
-
-/// Most JetStream servers read from one `INFO`.
-const PEERS_MAX: usize = 256;
 
 /// TLS between clusters.
 #[derive(Debug, Default)]
@@ -224,6 +223,7 @@ impl Gateways {
         info.nj_trace = true;
         if let Some(peers) = server.peers.get() {
             info.nj_raft = peers.advertised(&info.host, info.port);
+            info.nj_raft_channels = true;
             info.nj_peers = server
                 .cluster
                 .get()
@@ -276,24 +276,6 @@ impl Gateways {
     pub(crate) fn learn(self: &Arc<Self>, server: &Arc<Server>, info: &RouteInfo) {
         if GatewayCommand::from_code(info.gateway_cmd) == Some(GatewayCommand::Gossip) {
             self.meet(server, &info.gateway, &info.gateway_urls, false);
-        }
-    }
-
-    /// Records whether another cluster has JetStream servers that share a meta group with this cluster's.
-    fn meet_peers(&self, server: &Server, info: &RouteInfo) {
-        let any = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
-        if self.known.lock().note_peers(&info.gateway, any) && server.jetstream().is_some() {
-            tracing::info!(
-                "Cluster {:?} has a list of streams of its own: only mirrors and sources reach its streams",
-                info.gateway
-            );
-        }
-        let Some(peers) = server.peers.get() else { return };
-        if !info.nj_raft.is_empty() {
-            peers.met(&info.server_name, &info.nj_raft);
-        }
-        for (name, address) in info.nj_peers.iter().take(PEERS_MAX) {
-            peers.met(name, address);
         }
     }
 
@@ -360,13 +342,18 @@ impl Gateways {
         outbound.iter().find(|gateway| *gateway.hash == *hash).cloned()
     }
 
-    /// Whether this cluster has a server named `name`.
-    fn has_server(&self, server: &Server, name: &str) -> bool {
+    /// Refuses the server behind `link` if one of this cluster has its `name`.
+    fn check_name(&self, server: &Server, link: &ServerLink, name: &str) -> Result<(), Refused> {
         let others = server
             .cluster
             .get()
             .map_or_else(Vec::new, |cluster| cluster.routes());
-        *name == *server.name || others.iter().any(|route| *route.remote_name == *name)
+        if *name == *server.name || others.iter().any(|route| *route.remote_name == *name) {
+            let (label, name) = (link.conn.label(), quote(name.as_bytes()));
+            tracing::error!("{label} - Remote server has a duplicate name: {name}");
+            return Err(Refused::silently(CloseReason::DuplicateServerName));
+        }
+        Ok(())
     }
 
     /// Closes all gateway connections.

@@ -31,6 +31,8 @@ struct Task {
     gateways: Arc<Gateways>,
     link: ServerLink,
     gateway: Arc<Gateway>,
+    /// The URL that was dialled.
+    url: RouteUrl,
     subs: RemoteSubs,
     /// Accounts of which the other cluster wants everything until it announces its interest.
     everything: HashMap<Box<[u8]>, Arc<Sub>>,
@@ -65,10 +67,6 @@ pub(super) async fn serve(
     let id = &info.server_id;
     tracing::info!("{label} - Outbound gateway connection to {cluster:?} ({id}) registered");
     link.deadline = None;
-    let (all, name) = (Arc::clone(gateways), cluster.to_owned());
-    link.watch = Watch::dialled(server, &link.conn, move || {
-        Some(all.tls.load().of_cluster(&name)?.options.pinned.clone())
-    });
     link.conn.facts.lock().connect.name.clone_from(id);
     link.conn.set_supports_tracing(announces_tracing(&info));
     let gateway = Arc::new(Gateway {
@@ -83,6 +81,7 @@ pub(super) async fn serve(
         gateways: Arc::clone(gateways),
         link,
         gateway,
+        url: url.clone(),
         subs: RemoteSubs::default(),
         everything: HashMap::new(),
         is_admitted: false,
@@ -100,10 +99,10 @@ pub(super) async fn serve(
     task.is_admitted
 }
 
-/// Checks that the other side belongs to `cluster`, and sends CONNECT.
-async fn shake(
+/// Runs TLS, reads the other side's INFO, and checks that it belongs to `cluster`.
+pub(super) async fn await_info(
     server: &Arc<Server>,
-    gateways: &Gateways,
+    gateways: &Arc<Gateways>,
     link: &mut ServerLink,
     cluster: &str,
     url: &RouteUrl,
@@ -140,15 +139,21 @@ async fn shake(
         link.say(format!("-ERR '{text}'\r\n").as_bytes());
         return Err(Refused::silently(CloseReason::WrongGateway));
     }
-    if gateways.has_server(server, &info.server_name) {
-        let name = quote(info.server_name.as_bytes());
-        tracing::error!("{label} - Remote server has a duplicate name: {name}");
-        return Err(Refused::silently(CloseReason::DuplicateServerName));
-    }
+    gateways.check_name(server, link, &info.server_name)?;
+    let (all, name) = (Arc::clone(gateways), cluster.to_owned());
+    link.watch = Watch::dialled(server, &link.conn, move || {
+        Some(all.tls.load().of_cluster(&name)?.options.pinned.clone())
+    });
+    Ok(info)
+}
+
+/// The CONNECT for the server at `url` of `cluster`.
+pub(super) fn connect(server: &Server, gateways: &Gateways, cluster: &str, url: &RouteUrl) -> RouteConnect {
+    let options = &gateways.options;
     let mut connect = RouteConnect::default();
     connect.name.clone_from(&server.id);
     connect.gateway = gateways.name().to_owned();
-    connect.tls_required = endpoint.is_some();
+    connect.tls_required = gateways.tls.load().of_cluster(cluster).is_some();
     let login = match &url.user {
         None => (&options.user, &options.password),
         own => (own, &url.password),
@@ -159,15 +164,30 @@ async fn shake(
         .as_ref()
         .map(|p| p.expose().to_owned())
         .unwrap_or_default();
+    connect
+}
+
+/// Runs the handshake of a gateway, and returns the other side's INFO.
+async fn shake(
+    server: &Arc<Server>,
+    gateways: &Arc<Gateways>,
+    link: &mut ServerLink,
+    cluster: &str,
+    url: &RouteUrl,
+) -> Result<RouteInfo, Refused> {
+    let info = await_info(server, gateways, link, cluster, url).await?;
     let mut lines = Vec::new();
-    connect.encode(&mut lines);
+    connect(server, gateways, cluster, url).encode(&mut lines);
     gateways
         .info(server, link.conn.io.local_address())
         .encode(&mut lines);
     // Not traced, since they may include a password.
     let _closed = link.conn.outbound.queue_protocol(&lines);
     link.flush();
-    tracing::debug!("{label} - Gateway connect protocol sent to {cluster:?}");
+    tracing::debug!(
+        "{} - Gateway connect protocol sent to {cluster:?}",
+        link.conn.label()
+    );
     Ok(info)
 }
 
@@ -227,7 +247,7 @@ impl Task {
         let is_news = self
             .gateways
             .meet(&self.server, cluster, &info.gateway_urls, true);
-        self.gateways.meet_peers(&self.server, info);
+        self.gateways.meet_peers(&self.server, info, Some(&self.url));
         if let (true, Some(own)) = (is_first || is_news, self.server.cluster.get()) {
             own.tell(&self.gateways.gossip(cluster, info.gateway_urls.clone()));
         }

@@ -4,18 +4,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use natterjack_raft::member::Way;
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Path of calls that are all small: votes, heartbeats, entries of a few messages. They never stand behind bulk.
-pub(super) const QUICK: &str = "/natterjack.Peers/Quick";
-/// Path of calls of any size.
-pub(super) const BULK: &str = "/natterjack.Peers/Bulk";
-/// Metadata with the cluster's user and password.
-pub(super) const LOGIN: &str = "login-bin";
-/// Largest message: a payload of 64 MiB with its envelope.
+/// Largest frame: a payload of 64 MiB with its envelope, which a legacy channel carries in one piece.
 pub(super) const MESSAGE_BYTES_MAX: usize = 65 << 20;
+/// Largest body of a call or answer: an atomic batch of 256 MiB, with room for its framing and the entries sent along.
+pub(super) const BODY_BYTES_MAX: usize = 384 << 20;
 /// Bytes that may be on their way over a connection.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 /// Largest frame of HTTP/2, bytes. Each takes a system call, and the default is 16 KiB.
@@ -24,6 +21,14 @@ pub(super) const HTTP_FRAME_BYTES: u32 = 1 << 20;
 pub(super) const PING: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to a ping.
 pub(super) const PING_ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// Path of the gRPC call that opens a channel. Votes, heartbeats and small entries have their own, and never wait behind bulk.
+pub(super) const fn path(way: Way) -> &'static str {
+    match way {
+        Way::Quick => "/natterjack.Peers/Quick",
+        Way::Bulk => "/natterjack.Peers/Bulk",
+    }
+}
 
 /// Identifies a server. The first message from both sides.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -98,6 +103,33 @@ pub(super) enum Item {
     /// Says why there is no answer.
     #[prost(string, tag = "7")]
     Failed(String),
+    /// The next part of the body of the call or answer that follows.
+    #[prost(bytes = "bytes", tag = "8")]
+    Piece(Bytes),
+}
+
+impl Item {
+    /// Size of its body, bytes.
+    pub(super) const fn body_len(&self) -> usize {
+        match self {
+            Self::Raft(Call { body, .. })
+            | Self::Ask(Call { body, .. })
+            | Self::Answer(body)
+            | Self::Piece(body) => body.len(),
+            Self::Hello(_) | Self::Beat(_) | Self::Failed(_) => 0,
+        }
+    }
+
+    /// Its body, if it has one.
+    pub(super) const fn body_mut(&mut self) -> Option<&mut Bytes> {
+        match self {
+            Self::Raft(Call { body, .. })
+            | Self::Ask(Call { body, .. })
+            | Self::Answer(body)
+            | Self::Piece(body) => Some(body),
+            Self::Hello(_) | Self::Beat(_) | Self::Failed(_) => None,
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -105,7 +137,7 @@ pub(super) struct Frame {
     /// Number of a call, in its answer too.
     #[prost(uint64, tag = "1")]
     pub(super) n: u64,
-    #[prost(oneof = "Item", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Item", tags = "2, 3, 4, 5, 6, 7, 8")]
     pub(super) item: Option<Item>,
 }
 

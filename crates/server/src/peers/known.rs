@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-use natterjack_raft::member::{Heard, Members, ServerId, server_id};
+use natterjack_raft::member::{Heard, Members, ServerId, Way, server_id};
 
 use super::Peer;
 use super::frames::{Beat, Hello};
+use super::paths::{Path, Paths};
 
 /// Silence after which a server counts as offline.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -19,8 +20,8 @@ const SERVERS_MAX: usize = 1024;
 #[derive(Debug, Default)]
 struct Known {
     hello: Hello,
-    /// Its address, as its route announces it.
-    address: String,
+    /// For the control and the bulk channel, which search on their own. `None` until a route or gateway has announced the server.
+    paths: Option<(Paths, Paths)>,
     heard: Option<Duration>,
     refuses: bool,
     /// Connections that are open in its present run.
@@ -45,8 +46,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Notes that server `name` listens at `address`, as a route says. Gives its number if it is new.
-    pub(super) fn met(&mut self, name: &str, address: &str) -> Option<ServerId> {
+    /// Notes that a route or gateway announced server `name`. Returns its number the first time.
+    pub(super) fn met(&mut self, name: &str, paths: Vec<Path>) -> Option<ServerId> {
         let id = server_id(name);
         if !self.servers.contains_key(&id) && self.servers.len() >= SERVERS_MAX {
             return None;
@@ -55,8 +56,10 @@ impl Directory {
         if known.hello.name.is_empty() {
             name.clone_into(&mut known.hello.name);
         }
-        let is_new = known.address.is_empty();
-        address.clone_into(&mut known.address);
+        let is_new = known.paths.is_none();
+        let (control, bulk) = known.paths.get_or_insert_default();
+        control.update(paths.clone());
+        bulk.update(paths);
         is_new.then_some(id)
     }
 
@@ -65,9 +68,10 @@ impl Directory {
         self.servers.get(&id).is_some_and(|known| known.is_online(now))
     }
 
-    /// Address of `id`.
-    pub(super) fn address(&self, id: ServerId) -> Option<String> {
-        self.servers.get(&id).map(|known| known.address.clone())
+    /// The paths of the channel `way` to `id`.
+    pub(super) fn paths(&mut self, id: ServerId, way: Way) -> Option<&mut Paths> {
+        let (control, bulk) = self.servers.get_mut(&id)?.paths.as_mut()?;
+        Some(if way == Way::Quick { control } else { bulk })
     }
 
     /// Notes that a server has identified itself on a new connection.
@@ -122,7 +126,7 @@ impl Directory {
         known.filter(|known| known.hello.incarnation == incarnation)
     }
 
-    /// Notes that the address of `id` refuses connections.
+    /// Notes that `id` has stopped: it refuses connections, or opens none.
     pub(super) fn refuses(&mut self, id: ServerId) {
         if let Some(known) = self.servers.get_mut(&id) {
             known.refuses = true;
@@ -239,9 +243,8 @@ mod tests {
     #[test]
     fn silent_and_refusing_servers_are_offline() {
         let mut directory = Directory::default();
-        let id = directory.met("a", "h:1").unwrap();
-        assert_eq!(directory.met("a", "h:2"), None);
-        assert_eq!(directory.address(id).as_deref(), Some("h:2"));
+        let id = directory.met("a", Vec::new()).unwrap();
+        assert_eq!(directory.met("a", Vec::new()), None);
         let is_online = |directory: &Directory, now| directory.peers(now).next().unwrap().is_online;
         assert!(!is_online(&directory, ms(0)));
         directory.greeted(&hello(1), ms(0)).unwrap();

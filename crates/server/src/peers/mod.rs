@@ -2,26 +2,31 @@
 //! hosted here send heartbeats and elect leaders. Knows nothing of what groups hold.
 //!
 //! ```text
-//!   Member ─▶ PeerTransport ─▶ Session ─▶ tonic, two connections to each server ─▶ Visit ─▶ Member::answer
+//!   Member ─▶ PeerTransport ─▶ Session ─▶ tonic, over a route or gateway connection of its own ─▶ Channel ─▶ Member::answer
 //!   route's INFO ─▶ Directory ◀─ Beat, four times a second ─▶ schedule ─▶ Member::act
 //! ```
 
+mod accept;
+mod channel;
+mod client;
 mod dial;
 mod frames;
 mod known;
-mod login;
+pub(crate) mod legacy;
+mod paths;
+mod pieces;
 mod rescue;
 mod schedule;
 mod session;
-pub(crate) mod shared_port;
-mod visit;
+mod sessions;
+pub(crate) mod upgrade;
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -32,23 +37,25 @@ use natterjack_raft::member::{Elections, Members, ServerId, Transport, Way, agre
 use natterjack_store::disk::HugePages;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::listen::{self, Listener};
-use crate::route::Cluster;
+use crate::route::{self, Cluster};
 use crate::server::Server;
 use crate::spawn::vital;
-use crate::tls::Endpoint;
-use frames::{Beat, Call, Hello, Item, MESSAGE_BYTES_MAX};
+use frames::{Beat, Call, Hello, Item};
 use known::Directory;
 use schedule::{Course, Seat};
-use session::Session;
+use sessions::Sessions;
+
+pub(crate) use paths::Path;
+pub(crate) use upgrade::Identity;
 
 /// Between two signs of life.
 const BEAT: Duration = Duration::from_millis(250);
-/// Longest wait for a connection and the identity of its server.
-const GREETING_MAX: Duration = Duration::from_secs(2);
+/// Longest time to open a channel, which takes up to six round trips, a DNS lookup and a password check.
+const GREETING_MAX: Duration = Duration::from_secs(15);
 /// Longest wait for an answer, and for each MiB of the request.
 const CALL_MAX: Duration = Duration::from_secs(5);
 const CALL_MAX_PER_MIB: Duration = Duration::from_secs(1);
@@ -141,8 +148,6 @@ struct Own {
     name: String,
     server_id: String,
     cluster: String,
-    /// Whether servers of other clusters belong here as well.
-    spans_clusters: bool,
     tags: Vec<String>,
     /// Host of the port that only JetStream peers connect to, as configured.
     host: String,
@@ -152,7 +157,8 @@ struct Own {
 /// The servers with JetStream of this one's cluster.
 pub(crate) struct Peers {
     own: Own,
-    /// The routes, whose login and certificates count here as well.
+    /// Opens channels as it opens routes and gateways.
+    server: Weak<Server>,
     cluster: Option<Arc<Cluster>>,
     me: ServerId,
     incarnation: u64,
@@ -172,16 +178,14 @@ pub(crate) struct Peers {
     /// Servers with full disks, this one among them.
     full: ArcSwap<BTreeSet<ServerId>>,
     directory: Mutex<Directory>,
-    sessions: Mutex<HashMap<(ServerId, Way), Arc<Session>>>,
+    sessions: Mutex<Sessions>,
     seats: Mutex<HashMap<u64, Arc<Seat>>>,
     handlers: Mutex<HashMap<u64, Arc<Handler>>>,
     /// The groups that are led from here.
     leads: watch::Sender<Arc<[u64]>>,
     tasks: Mutex<Vec<AbortHandle>>,
-    /// Connections that other servers have made.
-    visits: Mutex<JoinSet<()>>,
-    /// Closes the connections that this server has made.
-    redial: Notify,
+    /// Wakes the tasks that dial when a server is announced or a channel closes.
+    changed: Notify,
 }
 
 impl fmt::Debug for Peers {
@@ -218,25 +222,25 @@ fn late() -> io::Error {
 ///
 /// # Errors
 /// A text for the log.
-pub(crate) fn start(server: &Server) -> Result<(), String> {
+pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let cluster = server.cluster.get().filter(|_| server.options.jetstream.enabled);
     let Some(cluster) = cluster else { return Ok(()) };
     take_small_pages();
-    let listener = cluster.options.raft_address().map(|(host, port)| {
-        let is_plain = cluster.options.tls.is_none();
-        listen_for(host, port, is_plain)
-    });
+    let address = cluster.options.raft_address();
+    let listener = address.map(|(host, port)| listen_for(host, port)).transpose()?;
     let own = Own {
         name: server.name.clone(),
         server_id: server.id.clone(),
         cluster: cluster.name(),
-        spans_clusters: server.gateways.get().is_some(),
         tags: server.options.tags.clone(),
         host: cluster.options.raft_host.clone(),
         election_timeout: Duration::from_nanos(cluster.options.election_timeout_ns),
     };
-    let peers = Peers::start(own, listener.transpose()?, Some(Arc::clone(cluster)));
-    let _first = server.peers.set(peers);
+    let listening = listener.as_ref().map(|listener| listener.address);
+    let _first = server.peers.set(Peers::start(own, listening, Some(server)));
+    if let Some(listener) = listener {
+        tokio::spawn(route::accept(Arc::clone(server), Arc::clone(cluster), listener));
+    }
     Ok(())
 }
 
@@ -251,26 +255,24 @@ fn take_small_pages() {
     }
 }
 
-fn listen_for(host: &str, port: i32, is_plain: bool) -> Result<Listener, String> {
+fn listen_for(host: &str, port: i32) -> Result<Listener, String> {
     let listener = listen::bind("JetStream peer", host, port)
         .map_err(|e| format!("Error listening for JetStream peers on port: {port} - {e}"))?;
     let address = listener.address;
     tracing::info!("Listening for JetStream peers on {address}");
-    if is_plain && !address.ip().is_loopback() {
-        tracing::warn!("JetStream peers speak without TLS: {address} must be reachable for them only");
-    }
     Ok(listener)
 }
 
 impl Peers {
-    fn start(own: Own, listener: Option<Listener>, cluster: Option<Arc<Cluster>>) -> Arc<Self> {
+    fn start(own: Own, listening: Option<SocketAddr>, server: Option<&Arc<Server>>) -> Arc<Self> {
         let peers = Arc::new(Self {
             me: server_id(&own.name),
             own,
-            cluster,
+            server: server.map(Arc::downgrade).unwrap_or_default(),
+            cluster: server.and_then(|server| server.cluster.get().cloned()),
             incarnation: rand::random::<u64>().max(1),
             started: Instant::now(),
-            listening: listener.as_ref().map(|listener| listener.address),
+            listening,
             is_disk_full: AtomicBool::new(false),
             is_disk_hung: AtomicBool::new(false),
             is_removed: AtomicBool::new(false),
@@ -284,12 +286,8 @@ impl Peers {
             handlers: Mutex::default(),
             leads: watch::Sender::new(Arc::default()),
             tasks: Mutex::default(),
-            visits: Mutex::default(),
-            redial: Notify::new(),
+            changed: Notify::new(),
         });
-        if let Some(listener) = listener {
-            peers.spawn(visit::accept(Arc::clone(&peers), listener));
-        }
         peers.spawn(schedule::run(Arc::clone(&peers)));
         peers
     }
@@ -310,7 +308,7 @@ impl Peers {
         for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        self.visits.lock().abort_all();
+        self.sessions.lock().end(|_| true);
         self.seats.lock().clear();
     }
 
@@ -409,13 +407,18 @@ impl Peers {
         listen::join(host, listening.port())
     }
 
-    /// Notes the `address` of server `name`, which a route or gateway announced.
-    pub(crate) fn met(self: &Arc<Self>, name: &str, address: &str) {
+    /// The port of `cluster.raft`.
+    pub(crate) fn own_port(&self) -> Option<u16> {
+        self.listening.map(|address| address.port())
+    }
+
+    /// Notes that a route or gateway announced server `name`, and dials it by `paths`.
+    pub(crate) fn met(self: &Arc<Self>, name: &str, paths: Vec<Path>) {
         if *name == *self.own.name {
             return;
         }
-        let Some(id) = self.directory.lock().met(name, address) else {
-            return;
+        let Some(id) = self.directory.lock().met(name, paths) else {
+            return self.changed.notify_waiters();
         };
         for way in [Way::Quick, Way::Bulk] {
             self.spawn(dial::keep(Arc::clone(self), id, way));
@@ -460,10 +463,10 @@ impl Peers {
             body: what.body,
         };
         if to == self.me {
-            let answer = timeout(CALL_MAX, self.answer(to, Some(Item::Ask(call))));
+            let answer = timeout(CALL_MAX, self.answer(to, Item::Ask(call)));
             return answer.await.map_err(|_| late())?;
         }
-        self.call(to, Way::Bulk, call.body.len(), Item::Ask(call)).await
+        self.call(to, Way::Bulk, Item::Ask(call)).await
     }
 
     /// Has `handler` answer what servers ask about `topic`.
@@ -472,22 +475,22 @@ impl Peers {
         self.handlers.lock().insert(topic, Arc::new(handler));
     }
 
-    async fn call(&self, to: ServerId, way: Way, bytes: usize, item: Item) -> io::Result<Bytes> {
-        if bytes > MESSAGE_BYTES_MAX - 1024 {
-            let text = "the request is larger than servers take from each other";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-        }
-        let session = self.sessions.lock().get(&(to, way)).cloned();
-        let session = session.ok_or_else(away)?;
-        let mib = u32::try_from(bytes >> 20).unwrap_or(0);
-        let answer = timeout(CALL_MAX + CALL_MAX_PER_MIB * mib, session.call(item, bytes));
+    /// Whether a channel takes calls to `to`.
+    fn is_connected(&self, to: ServerId, way: Way) -> bool {
+        self.sessions.lock().for_calls(to, way).is_some()
+    }
+
+    async fn call(&self, to: ServerId, way: Way, item: Item) -> io::Result<Bytes> {
+        let session = self.sessions.lock().for_calls(to, way).ok_or_else(away)?;
+        let mib = u32::try_from(item.body_len() >> 20).unwrap_or(0);
+        let answer = timeout(CALL_MAX + CALL_MAX_PER_MIB * mib, session.call(item));
         answer.await.map_err(|_| late())?
     }
 
     /// Answers a call of server `from`.
-    async fn answer(&self, from: ServerId, item: Option<Item>) -> io::Result<Bytes> {
+    async fn answer(&self, from: ServerId, item: Item) -> io::Result<Bytes> {
         match item {
-            Some(Item::Raft(Call { to, body })) => {
+            Item::Raft(Call { to, body }) => {
                 let seat = self.seats.lock().get(&to).cloned();
                 let seat = seat.ok_or_else(|| io::Error::other("the group is not here"))?;
                 // One that is stuck has others refused, and takes no memory for them.
@@ -496,7 +499,7 @@ impl Peers {
                 let answer = timeout(CALL_MAX + CALL_MAX_PER_MIB * mib, seat.member.answer(body));
                 answer.await.map_err(|_| late())?
             }
-            Some(Item::Ask(Call { to, body })) => {
+            Item::Ask(Call { to, body }) => {
                 let handler = self.handlers.lock().get(&to).cloned();
                 let handler = handler.ok_or_else(|| io::Error::other("nobody answers this"))?;
                 handler(from, body).await
@@ -512,19 +515,6 @@ impl Peers {
 
     fn seats(&self) -> Vec<Arc<Seat>> {
         self.seats.lock().values().cloned().collect()
-    }
-
-    /// TLS of connections between the servers, if there is any.
-    fn endpoint(&self) -> Option<Arc<Endpoint>> {
-        self.cluster.as_ref()?.tls.load_full()
-    }
-
-    fn set_session(&self, to: ServerId, way: Way, session: Option<Arc<Session>>) {
-        let mut sessions = self.sessions.lock();
-        match session {
-            Some(session) => drop(sessions.insert((to, way), session)),
-            None => drop(sessions.remove(&(to, way))),
-        }
     }
 
     fn hello(&self) -> Hello {
@@ -559,14 +549,8 @@ impl Peers {
         self.directory.lock().beat(from, incarnation, beat, self.now());
     }
 
-    /// Checks that a server with this `hello` belongs to the cluster.
+    /// Notes a new channel to the server of `hello`, unless its name is taken.
     fn greeted(&self, hello: &Hello) -> Result<ServerId, String> {
-        if hello.cluster != self.own.cluster && !self.own.spans_clusters {
-            return Err(format!(
-                "server {:?} belongs to cluster {:?}, not to {:?}",
-                hello.name, hello.cluster, self.own.cluster
-            ));
-        }
         if hello.name == self.own.name {
             return Err(format!("another server is named {:?}", hello.name));
         }
@@ -579,12 +563,11 @@ impl Transport for PeerTransport {
         if self.peers.is_stood_in_for(to, self.group) {
             return agree_for_lost(request);
         }
-        let bytes = request.len();
         let call = Call {
             to: self.group,
             body: request,
         };
-        self.peers.call(to, way, bytes, Item::Raft(call)).await
+        self.peers.call(to, way, Item::Raft(call)).await
     }
 }
 

@@ -1,16 +1,18 @@
-//! One open connection to another server, as those who ask over it see it: requests go out in order, answers come in any.
+//! The sending half of a raft channel: calls go out in order, and their answers come in any.
 
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::frames::{Frame, Item};
+use super::frames::{BODY_BYTES_MAX, Frame, Item, MESSAGE_BYTES_MAX};
+use super::pieces;
 
 /// Frames that may wait to be written.
 const QUEUE: usize = 1024;
@@ -25,8 +27,25 @@ struct Queued {
 
 type Waiting = HashMap<u64, oneshot::Sender<io::Result<Bytes>>>;
 
-/// An open connection that this server has made.
+/// Which server opened a channel, and by which entrance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Dialled,
+    Accepted,
+    LegacyDialled,
+    /// Carries only the calls of the other server.
+    LegacyAccepted,
+}
+
+impl Role {
+    pub(super) const fn is_legacy(self) -> bool {
+        matches!(self, Self::LegacyDialled | Self::LegacyAccepted)
+    }
+}
+
+/// Sends on an open channel.
 pub(super) struct Session {
+    pub(super) role: Role,
     queue: mpsc::Sender<Queued>,
     room: Arc<Semaphore>,
     next: AtomicU64,
@@ -45,28 +64,36 @@ impl Drop for Waits<'_> {
     }
 }
 
-pub(super) fn lost() -> io::Error {
+fn lost() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "the connection has ended")
 }
 
 impl Session {
     /// A connection whose frames are taken from the stream.
-    pub(super) fn new() -> (Self, impl Stream<Item = Frame> + Send + 'static) {
+    pub(super) fn new(role: Role) -> (Self, impl Stream<Item = Frame> + Send + 'static) {
         let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE);
         let session = Self {
+            role,
             queue,
             room: Arc::new(Semaphore::new(ROOM_KIB)),
             next: AtomicU64::new(1),
             waiting: Mutex::new(Some(HashMap::new())),
         };
+        // The frame whose body is being sent in pieces.
+        let mut unfinished = None;
         let frames = stream::poll_fn(move |context| {
-            let next = queued.poll_recv(context);
-            next.map(|next| {
-                next.map(|Queued { frame, room }| {
-                    drop(room);
-                    frame
-                })
-            })
+            if unfinished.is_none() {
+                unfinished = ready!(queued.poll_recv(context));
+            }
+            if let Some(Queued { frame, .. }) = unfinished.as_mut().filter(|_| !role.is_legacy())
+                && let Some(piece) = pieces::split_off(frame)
+            {
+                return Poll::Ready(Some(piece));
+            }
+            Poll::Ready(unfinished.take().map(|Queued { frame, room }| {
+                drop(room);
+                frame
+            }))
         });
         (session, frames)
     }
@@ -77,8 +104,32 @@ impl Session {
         self.queue.try_send(Queued { frame, room: None }).is_ok()
     }
 
-    /// Has `item`, which takes `bytes`, answered. The caller limits the time.
-    pub(super) async fn call(&self, item: Item, bytes: usize) -> io::Result<Bytes> {
+    /// Sends the answer to the other server's call number `n`.
+    pub(super) async fn reply(&self, n: u64, answer: io::Result<Bytes>) {
+        let item = Some(answer.map_or_else(|error| Item::Failed(error.to_string()), Item::Answer));
+        let frame = Frame { n, item };
+        let _ended = self.queue.send(Queued { frame, room: None }).await;
+    }
+
+    /// Refuses the other server's call number `n`, unless that server does not read its answers.
+    pub(super) fn refuse(&self, n: u64, why: &str) {
+        let item = Some(Item::Failed(why.to_owned()));
+        let frame = Frame { n, item };
+        let _full = self.queue.try_send(Queued { frame, room: None });
+    }
+
+    /// Sends `item` and waits for its answer. The caller limits the time.
+    pub(super) async fn call(&self, item: Item) -> io::Result<Bytes> {
+        let bytes = item.body_len();
+        let bytes_max = if self.role.is_legacy() {
+            MESSAGE_BYTES_MAX - 1024
+        } else {
+            BODY_BYTES_MAX
+        };
+        if bytes > bytes_max {
+            let text = "the request is larger than the other server takes";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
         let n = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answer) = oneshot::channel();
         let _waits = Waits(self, n);
@@ -105,7 +156,12 @@ impl Session {
         }
     }
 
-    /// Fails all waiting calls: the connection has ended.
+    /// Whether [`Self::end`] was called.
+    pub(super) fn has_ended(&self) -> bool {
+        self.waiting.lock().is_none()
+    }
+
+    /// Fails all waiting and later calls. The channel closes at its next heartbeat.
     pub(super) fn end(&self) {
         let waiting = self.waiting.lock().take();
         drop(waiting);

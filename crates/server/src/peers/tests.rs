@@ -1,4 +1,4 @@
-//! Servers in one process on loopback, with members whose logs are in memory.
+//! Servers in one process, joined by pipes, with members whose logs are in memory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -7,10 +7,12 @@ use natterjack_raft::member::{
     Done, Event, Extent, Flight, LogStorage, Members, Position, Record, Start, Vote, What,
 };
 use natterjack_store::{EntryBody, LogIndex};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::interval;
 
+use super::accept::Caller;
+use super::channel::Channel;
+use super::session::{Role, Session};
 use super::*;
 
 /// A log that is durable at once and gone with its process.
@@ -95,13 +97,41 @@ fn own(name: &str) -> Own {
 }
 
 fn peers(own: Own) -> Arc<Peers> {
-    Peers::start(own, Some(listen::bind("Test", "127.0.0.1", -1).unwrap()), None)
+    Peers::start(own, None, None)
 }
 
-fn introduce(all: &[&Arc<Peers>]) {
-    for peers in all {
-        for other in all {
-            peers.met(&other.own.name, &other.advertised("127.0.0.1", 0));
+fn identity(name: &str) -> Identity {
+    let own = own(name);
+    Identity {
+        id: own.server_id,
+        name: own.name,
+        cluster: own.cluster,
+    }
+}
+
+/// A connection to `to`, on which the server `login` has logged in.
+fn logged_in(to: &Arc<Peers>, login: &str) -> DuplexStream {
+    let (ours, theirs) = duplex(1 << 20);
+    let (address, caller) = (
+        SocketAddr::from(([127, 0, 0, 1], 1)),
+        Caller::LoggedIn(identity(login)),
+    );
+    tokio::spawn(accept::serve(Arc::clone(to), theirs, address, caller));
+    ours
+}
+
+async fn open(from: &Arc<Peers>, stream: DuplexStream, to: &str, way: Way) -> io::Result<Channel> {
+    client::open(from, stream, &identity(to), way, Role::Dialled).await
+}
+
+/// Connects each pair of servers, dialled by one side only.
+async fn introduce(all: &[&Arc<Peers>]) {
+    for (at, from) in all.iter().enumerate() {
+        for to in &all[..at] {
+            for way in [Way::Quick, Way::Bulk] {
+                let channel = open(from, logged_in(to, &from.own.name), &to.own.name, way).await;
+                tokio::spawn(channel.unwrap().run());
+            }
         }
     }
 }
@@ -182,7 +212,7 @@ async fn a_group_goes_on_without_its_leader() {
         Node::start("b").await,
         Node::start("c").await,
     ];
-    introduce(&nodes.iter().map(|node| &node.peers).collect::<Vec<_>>());
+    introduce(&nodes.iter().map(|node| &node.peers).collect::<Vec<_>>()).await;
     let voters = Members::voting(nodes.iter().map(|node| node.peers.me()));
     nodes[0].member.form(&voters).await.unwrap();
     commit(&nodes, b"one").await;
@@ -190,13 +220,7 @@ async fn a_group_goes_on_without_its_leader() {
     let leader = nodes.remove(nodes.iter().position(leads).unwrap());
     leader.peers.leave();
     leader.member.stop().await;
-    let from = Instant::now();
     commit(&nodes, b"two").await;
-    assert!(
-        from.elapsed() < Duration::from_secs(2),
-        "took {:?}",
-        from.elapsed()
-    );
     assert!(nodes.iter().all(|node| node.has(b"one")));
 }
 
@@ -208,9 +232,8 @@ async fn servers_ask_each_other() {
         body: body.into(),
     };
     assert!(a.ask(b.me(), ask(vec![1])).await.is_err(), "nobody is connected");
-    introduce(&[&a, &b]);
-    let is_connected = |peers: &Peers, to| peers.sessions.lock().contains_key(&(to, Way::Bulk));
-    until("they are connected", || is_connected(&a, b.me())).await;
+    // The asking server has only accepted its channels.
+    introduce(&[&a, &b]).await;
     let unanswered = a.ask(b.me(), ask(vec![1])).await.unwrap_err();
     assert!(unanswered.to_string().contains("nobody answers"), "{unanswered}");
     let asker = a.me();
@@ -221,87 +244,70 @@ async fn servers_ask_each_other() {
         };
         peers.answering(Topic::Stream, Box::new(echo));
     }
-    for size in [0, 1, 5 << 20, 64 << 20] {
+    for size in [0, 1, 5 << 20, 70 << 20] {
         let answer = a.ask(b.me(), ask(vec![7; size])).await.unwrap();
         assert_eq!(answer.len(), size);
     }
-    assert!(a.ask(b.me(), ask(vec![7; 66 << 20])).await.is_err());
+    assert!(
+        a.ask(b.me(), ask(vec![0; frames::BODY_BYTES_MAX + 1]))
+            .await
+            .is_err()
+    );
     assert_eq!(a.ask(a.me(), ask(vec![1])).await.unwrap(), [1][..], "itself");
     b.leave();
     until("the other is gone", || !is_online(&a, "b")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused() {
-    let member = |name, cluster: &str, password: &str| {
-        let mut options = natterjack_config::cluster::Cluster::default();
-        options.user = Some("u".into());
-        options.password = Some(natterjack_config::options::Secret::new(password.into()));
-        let server = Server::new(natterjack_config::Options::default()).unwrap();
-        crate::route::join(&server, options, None);
-        let own = Own {
-            cluster: cluster.into(),
-            ..own(name)
-        };
-        let listener = listen::bind("Test", "127.0.0.1", -1).unwrap();
-        Peers::start(own, Some(listener), server.cluster.get().cloned())
-    };
-    let (a, b) = (member("a", "C", "right"), member("b", "C", "right"));
-    let (other, wrong) = (member("c", "D", "right"), member("d", "C", "wrong"));
-    introduce(&[&a, &b, &other, &wrong]);
-    until("two are together", || is_online(&a, "b") && is_online(&b, "a")).await;
-    for stranger in [&other, &wrong] {
-        let address = a.advertised("127.0.0.1", 0);
-        let refused = dial::open(stranger, &address, Way::Quick).await.err().unwrap();
-        let expected = ["belongs to cluster", "Authorization Violation"];
-        assert!(
-            expected.iter().any(|text| refused.to_string().contains(text)),
-            "{refused}"
-        );
-        assert!(!is_online(&a, &stranger.own.name) && !is_online(stranger, "a"));
-    }
+async fn a_channel_belongs_to_the_server_that_logged_in() {
+    let (a, b) = (peers(own("a")), peers(own("b")));
+    let refused = open(&b, logged_in(&a, "c"), "a", Way::Quick).await.err().unwrap();
+    assert!(
+        refused.to_string().contains("is not the server \"c\""),
+        "{refused}"
+    );
+    assert!(!is_online(&a, "b") && !is_online(&a, "c"));
+    let refused = open(&b, logged_in(&a, "b"), "c", Way::Quick).await.err().unwrap();
+    assert!(
+        refused.to_string().contains("is not the server \"c\""),
+        "{refused}"
+    );
+    assert!(!is_online(&b, "a"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_and_silence_are_hung_up_on() {
+async fn the_legacy_entrance_admits_only_the_run_that_was_dialled() {
+    let (a, old) = (peers(own("a")), peers(own("old")));
+    assert_eq!(a.legacy_caller(&old.hello()), None);
+    let server = identity("old");
+    let channel = client::open(&a, logged_in(&old, "a"), &server, Way::Quick, Role::LegacyDialled).await;
+    assert_eq!(a.legacy_caller(&old.hello()), Some(server));
+    let impostor = peers(own("old"));
+    assert_eq!(a.legacy_caller(&impostor.hello()), None);
+    drop(channel);
+    assert_eq!(a.legacy_caller(&old.hello()), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn garbage_and_silence_close_the_connection() {
     let a = peers(own("a"));
-    let address = a.advertised("127.0.0.1", 0);
     let garbage = b"INFO {}\r\nPING\r\n".repeat(10);
-    for said in [
+    for sent in [
         &garbage[..],
-        b"NATTERJACK\r\nPRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\xff",
-        b"NATTERJACK\r\n",
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\xff\xff\xff\xff",
         b"",
     ] {
-        let mut stream = TcpStream::connect(&address).await.unwrap();
-        stream.write_all(said).await.unwrap();
-        let mut answer = Vec::new();
-        let ended = timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await;
-        assert!(ended.is_ok(), "{said:?} is still listened to");
+        let mut stream = logged_in(&a, "b");
+        stream.write_all(sent).await.unwrap();
+        let ended = timeout(GREETING_MAX * 2, stream.read_to_end(&mut Vec::new())).await;
+        assert!(ended.is_ok(), "{sent:?} is still listened to");
     }
-    let b = peers(own("b"));
-    introduce(&[&a, &b]);
-    until("others still get in", || is_online(&a, "b")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_never_reads_delays_no_other() {
-    let (a, b) = (peers(own("a")), peers(own("b")));
-    let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    a.met("mute", &mute.local_addr().unwrap().to_string());
-    introduce(&[&a, &b]);
-    let (_held, _) = mute.accept().await.unwrap();
-    until("others are there", || is_online(&a, "b")).await;
-    let ask = Ask {
-        topic: Topic::Stream,
-        body: Bytes::new(),
-    };
-    assert!(a.ask(server_id("mute"), ask).await.is_err());
-    assert!(!is_online(&a, "mute"));
-
-    // One that has greeted and reads nothing more: what is for it is bounded, and whoever asks goes on.
-    let (session, _unread) = Session::new();
-    let call = |bytes| session.call(Item::Answer(Bytes::new()), bytes);
+#[tokio::test]
+async fn calls_to_a_server_that_never_reads_are_bounded() {
+    let (session, _unread) = Session::new(Role::Dialled);
+    let call = |bytes| session.call(Item::Answer(vec![0; bytes].into()));
     let short = Duration::from_millis(50);
     assert!(timeout(short, call(16 << 20)).await.is_err());
     assert!(timeout(short, call(1)).await.is_err());

@@ -20,7 +20,7 @@ use crate::clock;
 use crate::conn::CloseReason;
 use crate::dial::{self, CONNECT_TIMEOUT};
 use crate::listen::{Incoming, Listener};
-use crate::peers::shared_port;
+use crate::peers::legacy::{self, Arrival};
 use crate::server::Server;
 use crate::server_link::worded;
 use crate::spawn::contained;
@@ -52,38 +52,37 @@ pub(super) enum Why {
 }
 
 /// Accepts other servers until this one ends.
-pub(super) async fn accept(server: Arc<Server>, cluster: Arc<Cluster>, mut listener: Listener) {
+pub(crate) async fn accept(server: Arc<Server>, cluster: Arc<Cluster>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
         let Some(counted) = unauthenticated::Slot::try_take(&server, Ports::Routes, address.ip()) else {
             continue;
         };
         let (server, cluster) = (Arc::clone(&server), Arc::clone(&cluster));
-        contained(admit(server, cluster, stream, address, counted), || {});
+        let arrival = Arrival {
+            stream,
+            address,
+            counted,
+        };
+        contained(admit(server, cluster, arrival), || {});
     }
 }
 
 /// Serves a server that has connected, by a route or for JetStream.
-async fn admit(
-    server: Arc<Server>,
-    cluster: Arc<Cluster>,
-    stream: TcpStream,
-    address: SocketAddr,
-    counted: unauthenticated::Slot,
-) {
+async fn admit(server: Arc<Server>, cluster: Arc<Cluster>, arrival: Arrival) {
     let begun = cluster.begin_handshake();
     let mut info = Vec::new();
     if cluster.tls.load().is_none() {
         cluster
-            .info(&server, stream.local_addr().ok(), begun.pool_size)
+            .info(&server, arrival.stream.local_addr().ok(), begun.pool_size)
             .encode(&mut info);
     }
     let at_ns = clock::mono();
     let limit = Duration::from_nanos(cluster.current().auth_timeout_ns);
-    if let Some(stream) = shared_port::sort(&server, stream, address, &info, limit).await {
-        let counted = Some(counted);
+    if let Some(arrival) = legacy::divert(&server, arrival, &info, limit).await {
+        let counted = Some(arrival.counted);
         let origin = Origin::Accepted { at_ns, counted };
-        task::serve(server, cluster, stream, address, origin, begun).await;
+        task::serve(server, cluster, arrival.stream, arrival.address, origin, begun).await;
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use natterjack_auth::Permissions;
-use natterjack_config::cluster::Compression;
+use natterjack_config::cluster::{Compression, RouteUrl};
 use natterjack_proto::encode;
 use natterjack_proto::route::{RouteConnect, RouteInfo, Scope};
 
@@ -39,23 +39,28 @@ impl Task {
         self.cluster.info(&self.server, local, self.begun.pool_size)
     }
 
+    /// The CONNECT for the server at `url`.
+    pub(super) fn connect(&self, url: &RouteUrl) -> RouteConnect {
+        let options = self.cluster.current();
+        let mut connect = RouteConnect::new(self.server.id.clone(), self.cluster.name());
+        connect.cluster_dynamic = options.name.is_empty();
+        connect.tls_required = options.tls.is_some();
+        let own = url.user.is_none();
+        let user = if own { &options.user } else { &url.user };
+        let password = if own { &options.password } else { &url.password };
+        connect.user = user.clone().unwrap_or_default();
+        connect.pass = password
+            .as_ref()
+            .map(|p| p.expose().to_owned())
+            .unwrap_or_default();
+        connect
+    }
+
     /// Sends CONNECT from the dialling server, INFO from the accepting one.
     pub(super) fn greet(&self, local: Option<SocketAddr>) {
         let mut line = Vec::new();
         if let Origin::Dialled { url, .. } = &self.origin {
-            let options = self.cluster.current();
-            let mut connect = RouteConnect::new(self.server.id.clone(), self.cluster.name());
-            connect.cluster_dynamic = options.name.is_empty();
-            connect.tls_required = options.tls.is_some();
-            let own = url.user.is_none();
-            let user = if own { &options.user } else { &url.user };
-            let password = if own { &options.password } else { &url.password };
-            connect.user = user.clone().unwrap_or_default();
-            connect.pass = password
-                .as_ref()
-                .map(|p| p.expose().to_owned())
-                .unwrap_or_default();
-            connect.encode(&mut line);
+            self.connect(url).encode(&mut line);
         } else if self.link.conn.io.tls().is_some() {
             self.own_info(local).encode(&mut line);
         }
@@ -63,10 +68,11 @@ impl Task {
         self.link.flush();
     }
 
-    /// Reads and checks the CONNECT of a server that has connected. No other operation may come before it.
-    pub(super) async fn await_login(&mut self) -> Result<(), Refused> {
+    /// Reads and checks the CONNECT of a server that has connected. No other operation may come before it. Returns the CONNECT if
+    /// it asks for a raft channel.
+    pub(super) async fn await_login(&mut self) -> Result<Option<RouteConnect>, Refused> {
         let Origin::Accepted { counted, .. } = &mut self.origin else {
-            return Ok(());
+            return Ok(None);
         };
         let _counted = counted.take();
         self.link.early_max = self.server.live.load().options.limits.pre_auth_bytes_max;
@@ -76,7 +82,11 @@ impl Task {
             Heard::Connect(json) => {
                 let connect = parse_connect(&json)?;
                 Box::pin(admit_server(&self.server, &mut self.link, &connect)).await?;
-                self.check_cluster(&connect)
+                self.check_cluster(&connect)?;
+                if connect.nj_raft_name.is_empty() {
+                    return self.check_route_port().map(|()| None);
+                }
+                Ok(Some(connect))
             }
             Heard::Error(text) => {
                 tracing::error!("{} - Route Error '{text}'", self.link.conn.label());
@@ -210,7 +220,11 @@ impl Task {
             permissions: Some(self.cluster.permissions.load_full())
                 .filter(|own| **own != Permissions::default()),
         });
-        match self.cluster.add(&self.server, &route, info, pool, self.begun) {
+        let added = self.cluster.add(&self.server, &route, info, pool, self.begun);
+        if added != Err(Surplus::SameName) {
+            self.introduce_peer(info);
+        }
+        match added {
             Ok(()) => {}
             Err(Surplus::Duplicate) => {
                 self.report(Reached::Known(info.server_id.clone()));

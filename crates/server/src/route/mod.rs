@@ -6,6 +6,7 @@
 //!   Lane::route ─▶ Target::Route ─▶ Route::pass_on ─▶ RMSG ─▶ task ─▶ Lane::route, without routes
 //! ```
 
+pub(crate) mod channel;
 mod dial;
 mod handshake;
 pub(crate) mod interest;
@@ -39,6 +40,8 @@ use crate::tls::Endpoint;
 use interest::Interest;
 use link::Route;
 use members::{Added, Members, Slot, Surplus};
+
+pub(crate) use dial::accept;
 
 /// Version of the protocol between servers.
 const PROTOCOL: i32 = 3;
@@ -193,7 +196,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
             "TLS certificate chain and hostname of solicited routes will not be verified. DO NOT USE IN PRODUCTION!"
         );
     }
-    tokio::spawn(dial::accept(Arc::clone(server), Arc::clone(cluster), listener));
+    tokio::spawn(accept(Arc::clone(server), Arc::clone(cluster), listener));
     for url in &cluster.options.routes {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
         tokio::spawn(dial::keep(server, cluster, url.clone(), dial::Why::Configured));
@@ -201,7 +204,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces the TLS settings of routes. Other `pinned_certs` apply to the open raft connections too.
+/// Replaces the TLS settings of routes. Other `pinned_certs` apply to open legacy raft connections too.
 pub(crate) fn reload_tls(server: &Server, cluster: &Cluster, tls: Option<Endpoint>) {
     let tls = tls.map(Arc::new);
     let before = cluster.tls.swap(tls.clone());
@@ -209,7 +212,7 @@ pub(crate) fn reload_tls(server: &Server, cluster: &Cluster, tls: Option<Endpoin
         .zip(tls)
         .is_some_and(|(before, now)| before.options.pinned != now.options.pinned);
     if let Some(peers) = server.peers.get().filter(|_| is_repinned) {
-        peers.reconnect();
+        peers.close_legacy_channels();
     }
 }
 
@@ -234,7 +237,7 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
     if before.options.user != fresh.user || before.options.password != fresh.password {
         tracing::info!("Reloaded: cluster authorization");
         if let Some(peers) = server.peers.get() {
-            peers.close_accepted();
+            peers.close_legacy_channels();
         }
     }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
@@ -392,6 +395,7 @@ impl Cluster {
         info.nj_trace = true;
         if let Some(peers) = server.peers.get() {
             info.nj_raft = peers.advertised(&info.host, info.port);
+            info.nj_raft_channels = true;
         }
         info.auth_required = options.user.is_some();
         info.tls_required = self.options.tls.is_some();
@@ -447,9 +451,6 @@ impl Cluster {
         pool: usize,
         begun: Begun,
     ) -> Result<(), Surplus> {
-        if let Some(peers) = server.peers.get().filter(|_| !info.nj_raft.is_empty()) {
-            peers.met(&info.server_name, &info.nj_raft);
-        }
         let accounts = server.accounts.all();
         // Servers that connect to each other at the same time would each close the connection of the other.
         let is_kept = info.nj_first && route.is_solicited == (server.id < info.server_id);

@@ -81,37 +81,18 @@ pub(super) async fn serve(
     begun: Begun,
 ) {
     let local = stream.local_addr().ok();
-    let options = cluster.current();
-    let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
-    let waited_ns = match origin {
-        Origin::Accepted { at_ns, .. } => clock::mono().saturating_sub(at_ns),
-        Origin::Dialled { .. } => 0,
-    };
-    let link = opened(
-        &server,
-        stream,
-        address,
-        Kind::Route,
-        options.ping_interval_ns,
-        ping_max,
-        options.auth_timeout_ns.saturating_sub(waited_ns),
-    );
-    let mut task = Task {
-        link,
-        begun,
-        route: None,
-        lanes: Lanes::default(),
-        subs: RemoteSubs::default(),
-        server,
-        cluster,
-        origin,
-    };
+    let mut task = Task::new(server, cluster, stream, address, origin, begun);
     // Boxed, like `converse` below: a connection that stays silent holds no memory for them.
     if Box::pin(task.encrypt()).await {
         task.greet(local);
         tracing::info!("{} - Route connection created", task.link.conn.label());
         match task.await_login().await {
-            Ok(()) => Box::pin(converse(&mut task)).await,
+            Ok(None) => Box::pin(converse(&mut task)).await,
+            Ok(Some(connect)) => {
+                if let Err(refused) = Box::pin(task.serve_channel(connect)).await {
+                    task.link.refuse(refused);
+                }
+            }
             Err(refused) => task.link.refuse(refused),
         }
     }
@@ -163,6 +144,41 @@ impl Speaker for Task {
 }
 
 impl Task {
+    pub(super) fn new(
+        server: Arc<Server>,
+        cluster: Arc<Cluster>,
+        stream: TcpStream,
+        address: SocketAddr,
+        origin: Origin,
+        begun: Begun,
+    ) -> Self {
+        let options = cluster.current();
+        let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
+        let waited_ns = match origin {
+            Origin::Accepted { at_ns, .. } => clock::mono().saturating_sub(at_ns),
+            Origin::Dialled { .. } => 0,
+        };
+        let link = opened(
+            &server,
+            stream,
+            address,
+            Kind::Route,
+            options.ping_interval_ns,
+            ping_max,
+            options.auth_timeout_ns.saturating_sub(waited_ns),
+        );
+        Self {
+            link,
+            begun,
+            route: None,
+            lanes: Lanes::default(),
+            subs: RemoteSubs::default(),
+            server,
+            cluster,
+            origin,
+        }
+    }
+
     /// The route; an error before the handshake is over.
     fn registered(&self) -> Result<Arc<Route>, Refused> {
         self.route

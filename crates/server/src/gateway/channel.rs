@@ -1,0 +1,112 @@
+//! Raft channels between clusters: they are opened and admitted as gateways are, but lead to each server of the other cluster.
+
+use std::io;
+use std::sync::Arc;
+
+use natterjack_config::cluster::RouteUrl;
+use natterjack_proto::route::{RouteConnect, RouteInfo};
+use tokio::net::TcpStream;
+
+use super::{Gateways, outbound};
+use crate::conn::CloseReason;
+use crate::peers::{Identity, Path};
+use crate::server::Server;
+use crate::server_link::{Refused, ServerLink};
+
+/// Most JetStream servers read from one `INFO`.
+const PEERS_MAX: usize = 256;
+
+/// Runs the handshake of a gateway to `url` of `cluster` on `stream`, up to the other server's INFO.
+///
+/// # Errors
+/// The handshake fails, or the server belongs to another cluster.
+pub(crate) async fn greet(
+    server: &Arc<Server>,
+    stream: TcpStream,
+    cluster: &str,
+    url: &RouteUrl,
+) -> io::Result<(ServerLink, RouteInfo)> {
+    let gateways = server.gateways.get().ok_or(io::ErrorKind::NotConnected)?;
+    let address = stream.peer_addr()?;
+    let mut link = gateways.opened(server, stream, address);
+    let info = outbound::await_info(server, gateways, &mut link, cluster, url).await?;
+    if info.nj_raft.is_empty() {
+        return Err(io::Error::other(format!(
+            "server {:?} has no JetStream",
+            info.server_name
+        )));
+    }
+    Ok((link, info))
+}
+
+/// Asks for a channel on `link`, which [`greet`] has opened, with the credentials of a gateway.
+pub(crate) fn request(server: &Server, link: &ServerLink, cluster: &str, url: &RouteUrl) {
+    let Some(gateways) = server.gateways.get() else {
+        return;
+    };
+    let mut connect = outbound::connect(server, gateways, cluster, url);
+    connect.nj_raft_name.clone_from(&server.name);
+    let mut line = Vec::new();
+    connect.encode(&mut line);
+    link.say(&line);
+}
+
+/// Serves the channel that `connect` asked for, after its login.
+pub(super) async fn serve(
+    server: &Server,
+    link: &mut ServerLink,
+    connect: RouteConnect,
+) -> Result<(), Refused> {
+    let refused = || Refused::saying("JetStream is not enabled", CloseReason::ProtocolViolation);
+    let peers = server.peers.get().ok_or_else(refused)?;
+    let caller = Identity {
+        id: connect.name,
+        name: connect.nj_raft_name,
+        cluster: connect.gateway,
+    };
+    peers.serve(link.detach(), caller).await;
+    Ok(())
+}
+
+impl Gateways {
+    /// Tells JetStream of the servers in the `info` of another cluster. `dialled` is the URL of the outbound gateway that brought
+    /// it; the servers behind an inbound one open their channels themselves.
+    pub(super) fn meet_peers(&self, server: &Server, info: &RouteInfo, dialled: Option<&RouteUrl>) {
+        let any = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
+        if self.known.lock().note_peers(&info.gateway, any) && server.jetstream().is_some() {
+            tracing::info!(
+                "Cluster {:?} has a list of streams of its own: only mirrors and sources reach its streams",
+                info.gateway
+            );
+        }
+        let Some(peers) = server.peers.get() else { return };
+        let urls = self.known.lock().servers(&info.gateway);
+        let paths = |likely: &str| {
+            dialled.map_or_else(Vec::new, |dialled| paths(&info.gateway, &urls, likely, dialled))
+        };
+        if !info.nj_raft.is_empty() {
+            peers.met(
+                &info.server_name,
+                paths(&dialled.map(RouteUrl::address).unwrap_or_default()),
+            );
+        }
+        for (name, address) in info.nj_peers.iter().take(PEERS_MAX) {
+            peers.met(name, paths(address));
+        }
+    }
+}
+
+/// The paths to one server of `cluster`: its `likely` address first, then all other `urls`, since a port mapping may hide behind any
+/// of them. URLs without credentials take those of the gateway that is connected to `dialled`.
+fn paths(cluster: &str, urls: &[RouteUrl], likely: &str, dialled: &RouteUrl) -> Vec<Path> {
+    let mut urls = urls.to_vec();
+    urls.sort_by_key(|url| url.address() != likely);
+    let path = |mut url: RouteUrl| {
+        if url.user.is_none() {
+            (url.user, url.password) = (dialled.user.clone(), dialled.password.clone());
+        }
+        let cluster = cluster.to_owned();
+        Path::Gateway { url, cluster }
+    };
+    urls.into_iter().map(path).collect()
+}

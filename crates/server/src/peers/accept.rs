@@ -1,0 +1,149 @@
+//! The accepting side of a raft channel: a gRPC server for one streaming call, in which the caller identifies itself first.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper::{Request as HttpRequest, Response as HttpResponse};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use natterjack_raft::member::Way;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::server::{Grpc, StreamingService};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::channel::Channel;
+use super::frames::{self, Frame, FrameCodec, Item, MESSAGE_BYTES_MAX};
+use super::session::{Role, Session};
+use super::upgrade::Identity;
+use super::{GREETING_MAX, Peers};
+use crate::unauthenticated::Slot;
+
+/// What is known of the server that has connected.
+#[derive(Debug)]
+pub(super) enum Caller {
+    /// It has logged in as a route or gateway.
+    LoggedIn(Identity),
+    /// It came by the [legacy](super::legacy) entrance, and counts as unauthenticated until it is admitted.
+    Legacy(Slot),
+}
+
+/// Serves the channel on `stream` until it ends.
+pub(super) async fn serve<S>(peers: Arc<Peers>, stream: S, address: SocketAddr, caller: Caller)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (identity, counted) = match caller {
+        Caller::LoggedIn(identity) => (Some(identity), None),
+        Caller::Legacy(slot) => (None, Some(slot)),
+    };
+    let (opened, mut channels) = mpsc::channel(1);
+    let greeter = Greeter {
+        peers,
+        address,
+        identity,
+        opened,
+    };
+    let service = service_fn(move |request| greeter.clone().answer(request));
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.timer(TokioTimer::new())
+        .initial_stream_window_size(frames::WINDOW_BYTES)
+        .initial_connection_window_size(frames::WINDOW_BYTES)
+        .max_concurrent_streams(1)
+        .max_frame_size(frames::HTTP_FRAME_BYTES)
+        .keep_alive_interval(frames::PING)
+        .keep_alive_timeout(frames::PING_ANSWER_MAX);
+    let connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let channel = async move {
+        let opened = timeout(GREETING_MAX, channels.recv()).await;
+        drop((channels, counted));
+        match opened {
+            Ok(Some(channel)) => Channel::run(channel).await,
+            _ => tracing::debug!("{address} - No raft channel was opened"),
+        }
+    };
+    tokio::select! {
+        ended = connection => if let Err(error) = ended {
+            tracing::debug!("{address} - Raft channel closed: {error}");
+        },
+        () = channel => {}
+    }
+}
+
+type Frames = BoxStream<'static, Result<Frame, Status>>;
+
+/// Answers the call that opens the channel.
+#[derive(Clone)]
+struct Greeter {
+    peers: Arc<Peers>,
+    address: SocketAddr,
+    /// `None` at the legacy entrance.
+    identity: Option<Identity>,
+    opened: mpsc::Sender<Channel>,
+}
+
+/// A [`Greeter`] for the call of one [`Way`].
+struct Open(Greeter, Way);
+
+impl Greeter {
+    async fn answer(self, request: HttpRequest<Incoming>) -> Result<HttpResponse<Body>, Infallible> {
+        let mut ways = [Way::Quick, Way::Bulk].into_iter();
+        let Some(way) = ways.find(|way| frames::path(*way) == request.uri().path()) else {
+            return Ok(Status::unimplemented("no such call").into_http());
+        };
+        let mut grpc = Grpc::new(FrameCodec).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(grpc.streaming(Open(self, way), request).await)
+    }
+
+    async fn greet(self, way: Way, request: Request<Streaming<Frame>>) -> Result<Response<Frames>, Status> {
+        let unauthenticated = || Status::unauthenticated("Authorization Violation");
+        if self.identity.is_none() && !self.peers.passes_legacy_login(request.metadata()) {
+            return Err(unauthenticated());
+        }
+        let mut frames = request.into_inner();
+        let first = frames.message().await?.and_then(|frame| frame.item);
+        let Some(Item::Hello(hello)) = first else {
+            return Err(Status::invalid_argument("a caller must identify itself first"));
+        };
+        let (identity, role) = match self.identity {
+            Some(identity) => (identity, Role::Accepted),
+            None => (
+                self.peers.legacy_caller(&hello).ok_or_else(unauthenticated)?,
+                Role::LegacyAccepted,
+            ),
+        };
+        let place = self.opened.try_reserve();
+        let place = place.map_err(|_| Status::already_exists("the connection has a channel"))?;
+        let (session, outgoing) = Session::new(role);
+        session.say(Item::Hello(self.peers.hello()));
+        let hello = identity.bind(hello).map_err(Status::permission_denied)?;
+        let channel = Channel::register(&self.peers, &hello, way, session, frames);
+        place.send(channel.map_err(Status::permission_denied)?);
+        Ok(Response::new(outgoing.map(Ok).boxed()))
+    }
+}
+
+impl StreamingService<Frame> for Open {
+    type Response = Frame;
+    type ResponseStream = Frames;
+    type Future = BoxFuture<'static, Result<Response<Frames>, Status>>;
+
+    fn call(&mut self, request: Request<Streaming<Frame>>) -> Self::Future {
+        let Self(greeter, way) = self;
+        let address = greeter.address;
+        let log = move |status: &Status| {
+            tracing::debug!("{address} - Raft channel refused: {}", status.message());
+        };
+        let greeted = greeter.clone().greet(*way, request);
+        greeted.map(move |greeted| greeted.inspect_err(log)).boxed()
+    }
+}

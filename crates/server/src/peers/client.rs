@@ -1,0 +1,98 @@
+//! The dialling side of a raft channel: a gRPC client for one streaming call, in which both servers identify themselves first.
+
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::client::conn::http2::{self, SendRequest};
+use hyper::http::uri::{PathAndQuery, Uri};
+use hyper::http::{Request as HttpRequest, Response as HttpResponse};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use natterjack_raft::member::Way;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::body::Body;
+use tonic::client::{Grpc, GrpcService};
+use tonic::{Request, Status};
+
+use super::Peers;
+use super::channel::Channel;
+use super::frames::{self, FrameCodec, Item, MESSAGE_BYTES_MAX};
+use super::session::{Role, Session};
+use super::upgrade::Identity;
+
+/// Sends tonic's requests over one HTTP/2 connection.
+struct Http(SendRequest<Body>);
+
+impl GrpcService<Body> for Http {
+    type ResponseBody = hyper::body::Incoming;
+    type Error = hyper::Error;
+    type Future = BoxFuture<'static, Result<HttpResponse<Self::ResponseBody>, hyper::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), hyper::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: HttpRequest<Body>) -> Self::Future {
+        self.0.send_request(request).boxed()
+    }
+}
+
+fn refused(status: &Status) -> io::Error {
+    io::Error::other(status.message().to_owned())
+}
+
+/// Starts HTTP/2 on `stream`.
+async fn begin<S>(stream: S) -> io::Result<SendRequest<Body>>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.timer(TokioTimer::new())
+        .initial_stream_window_size(frames::WINDOW_BYTES)
+        .initial_connection_window_size(frames::WINDOW_BYTES)
+        .max_frame_size(frames::HTTP_FRAME_BYTES)
+        .keep_alive_interval(frames::PING)
+        .keep_alive_timeout(frames::PING_ANSWER_MAX)
+        .keep_alive_while_idle(true);
+    let (sender, connection) = http
+        .handshake(TokioIo::new(stream))
+        .await
+        .map_err(io::Error::other)?;
+    // It ends with the last request.
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+/// Opens a channel on `stream`, which leads to `server`.
+pub(super) async fn open<S>(
+    peers: &Arc<Peers>,
+    stream: S,
+    server: &Identity,
+    way: Way,
+    role: Role,
+) -> io::Result<Channel>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let sender = begin(stream).await?;
+    let (session, outgoing) = Session::new(role);
+    session.say(Item::Hello(peers.hello()));
+    let mut request = Request::new(outgoing);
+    if role == Role::LegacyDialled {
+        peers.add_legacy_login(request.metadata_mut());
+    }
+    let mut grpc = Grpc::with_origin(Http(sender), Uri::from_static("http://natterjack"))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
+    grpc.ready().await.map_err(io::Error::other)?;
+    let path = PathAndQuery::from_static(frames::path(way));
+    let answer = grpc.streaming(request, path, FrameCodec).await;
+    let mut frames = answer.map_err(|status| refused(&status))?.into_inner();
+    let first = frames.message().await.map_err(|status| refused(&status))?;
+    let Some(Item::Hello(hello)) = first.and_then(|frame| frame.item) else {
+        return Err(io::Error::other("the other server does not identify itself"));
+    };
+    let hello = server.bind(hello).map_err(io::Error::other)?;
+    Channel::register(peers, &hello, way, session, frames).map_err(io::Error::other)
+}

@@ -1,0 +1,195 @@
+//! The raft connections of commit 6d73180, for rolling upgrades. They enter by the route or gateway port, but know only `cluster.tls`
+//! and `cluster.authorization`, and carry calls of the dialling server only.
+//!
+//! ```text
+//!   dialler:   NATTERJACK
+//!   acceptor:  INFO {…} where the port speaks first, +OK where TLS does; then TLS if the cluster has it, and HTTP/2
+//! ```
+//!
+//! This server dials such a connection only to a server that announced it on a route or gateway. It accepts one only from a server
+//! that it is connected to in this way, which shows who it is by the random number of its run. So the entrance is closed whenever no
+//! server of that version is running.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_auth::password;
+use natterjack_config::cluster::RouteUrl;
+use natterjack_config::options::Secret;
+use natterjack_proto::route::RouteInfo;
+use natterjack_raft::member::Way;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::accept::{self, Caller};
+use super::channel::Channel;
+use super::frames::Hello;
+use super::session::Role;
+use super::upgrade::Identity;
+use super::{GREETING_MAX, Peers, client, dial};
+use crate::server::Server;
+use crate::tls::Endpoint;
+use crate::unauthenticated::Slot;
+
+/// Opening line. No line of the NATS protocol begins with its first byte, nor does TLS.
+const CALL: &[u8; 12] = b"NATTERJACK\r\n";
+/// Answer where no INFO has been sent.
+const READY: &[u8] = b"+OK\r\n";
+/// The longest answer.
+const ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// Metadata with the cluster's user and password.
+const LOGIN: &str = "login-bin";
+
+/// Whether the server that sent `info` has JetStream, and no other entrance for it.
+pub(crate) fn is_needed_for(info: &RouteInfo) -> bool {
+    !info.nj_raft.is_empty() && !info.nj_raft_channels
+}
+
+/// A connection to a route or gateway port that has not logged in.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) stream: TcpStream,
+    pub(crate) address: SocketAddr,
+    pub(crate) counted: Slot,
+}
+
+/// Sends `greeting`, which may be empty, and waits for the first byte for at most `limit`. Serves a legacy connection until it
+/// ends; returns any other one with nothing read.
+pub(crate) async fn divert(
+    server: &Server,
+    mut arrival: Arrival,
+    greeting: &[u8],
+    limit: Duration,
+) -> Option<Arrival> {
+    // The caller notices a connection that is lost already.
+    let _lost = arrival.stream.write_all(greeting).await;
+    let Some(peers) = server.peers.get() else {
+        return Some(arrival);
+    };
+    let mut first = [0];
+    let peeked = timeout(limit, arrival.stream.peek(&mut first)).await;
+    if !matches!(peeked, Ok(Ok(1))) || first != CALL[..1] {
+        return Some(arrival);
+    }
+    let address = arrival.address;
+    if let Err(error) = Box::pin(serve(peers, arrival, greeting.is_empty())).await {
+        tracing::debug!("{address} - Legacy raft connection refused: {error}");
+    }
+    None
+}
+
+/// Serves a legacy connection; `needs_answer` says that no INFO was sent on it.
+async fn serve(peers: &Arc<Peers>, arrival: Arrival, needs_answer: bool) -> io::Result<()> {
+    let Arrival {
+        mut stream,
+        address,
+        counted,
+    } = arrival;
+    let mut call = [0; CALL.len()];
+    timeout(GREETING_MAX, stream.read_exact(&mut call)).await??;
+    if call != *CALL || peers.sessions.lock().legacy_servers().next().is_none() {
+        return Err(io::Error::other("no server needs it"));
+    }
+    stream.set_nodelay(true)?;
+    if needs_answer {
+        stream.write_all(READY).await?;
+    }
+    let (caller, peers) = (Caller::Legacy(counted), Arc::clone(peers));
+    match peers.legacy_tls() {
+        Some(tls) => accept::serve(peers, tls.accept_stream(stream).await?, address, caller).await,
+        None => accept::serve(peers, stream, address, caller).await,
+    }
+    Ok(())
+}
+
+/// Opens a channel to `server` at `address`.
+pub(super) async fn open(
+    peers: &Arc<Peers>,
+    server: &Identity,
+    address: &str,
+    way: Way,
+) -> io::Result<Channel> {
+    let mut stream = dial::connect(address).await?;
+    stream.set_nodelay(true)?;
+    stream.write_all(CALL).await?;
+    let mut stream = BufReader::new(stream);
+    let mut answer = Vec::new();
+    let mut limited = (&mut stream).take(ANSWER_BYTES_MAX);
+    limited.read_until(b'\n', &mut answer).await?;
+    if answer.last() != Some(&b'\n') {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let channel = match peers.legacy_tls().zip(peers.cluster.as_ref()) {
+        Some((tls, cluster)) => {
+            let url = RouteUrl::parse(address).ok_or(io::ErrorKind::InvalidInput)?;
+            let name = cluster.certified_name(&url.host, url.port);
+            let stream = tls.connect_stream(stream.into_inner(), &name).await;
+            let stream = stream.inspect_err(|_| cluster.tls_names.reject(&url))?;
+            client::open(peers, stream, server, way, Role::LegacyDialled).await?
+        }
+        None => client::open(peers, stream, server, way, Role::LegacyDialled).await?,
+    };
+    if way == Way::Quick {
+        tracing::warn!(
+            "Server {:?} runs an earlier version: until it is upgraded, only cluster.tls and cluster.authorization protect its \
+             JetStream traffic",
+            server.name
+        );
+    }
+    Ok(channel)
+}
+
+impl Peers {
+    fn legacy_tls(&self) -> Option<Arc<Endpoint>> {
+        self.cluster.as_ref()?.tls.load_full()
+    }
+
+    /// Adds the cluster's user and password to a request.
+    pub(super) fn add_legacy_login(&self, metadata: &mut MetadataMap) {
+        let options = self.cluster.as_ref().map(|cluster| cluster.current());
+        let options = options.unwrap_or_default();
+        let user = options.user.as_deref().unwrap_or_default();
+        let password = options.password.as_ref().map_or("", Secret::expose);
+        metadata.insert_bin(
+            LOGIN,
+            MetadataValue::from_bytes(format!("{user}\0{password}").as_bytes()),
+        );
+    }
+
+    /// Whether a request has the cluster's user and password.
+    pub(super) fn passes_legacy_login(&self, metadata: &MetadataMap) -> bool {
+        let Some(cluster) = &self.cluster else {
+            return false;
+        };
+        let options = cluster.current();
+        let login = metadata.get_bin(LOGIN).and_then(|login| login.to_bytes().ok());
+        let login = login.unwrap_or_default();
+        let login = std::str::from_utf8(&login).unwrap_or_default();
+        let (user, secret) = login.split_once('\0').unwrap_or_default();
+        let proves =
+            |wanted: Option<&str>, given| wanted.is_none_or(|wanted| password::matches(wanted, given));
+        let wanted = options.password.as_ref().map(Secret::expose);
+        proves(options.user.as_deref(), user) & proves(wanted, secret)
+    }
+
+    /// The server that sent `hello`, if it is one that this server has dialled by its legacy entrance.
+    pub(super) fn legacy_caller(&self, hello: &Hello) -> Option<Identity> {
+        let sessions = self.sessions.lock();
+        let mut servers = sessions.legacy_servers();
+        let known = servers.find(|known| known.incarnation == hello.incarnation)?;
+        Some(Identity {
+            id: known.server_id.clone(),
+            name: known.name.clone(),
+            cluster: known.cluster.clone(),
+        })
+    }
+
+    /// Closes the legacy connections, which no revalidation visits, so that they pass the new login and pins.
+    pub(crate) fn close_legacy_channels(&self) {
+        self.sessions.lock().end(Role::is_legacy);
+    }
+}

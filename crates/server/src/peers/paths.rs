@@ -1,0 +1,140 @@
+//! The addresses at which another server may be reached, and the one to try next. Rules only.
+
+use std::time::Duration;
+
+use natterjack_config::cluster::RouteUrl;
+
+use super::upgrade::Identity;
+
+/// Shortest and longest interval between two tries of other paths than the preferred one. Most of them lead to other servers, which
+/// log each connection.
+const SEARCH_MIN: Duration = Duration::from_millis(100);
+const SEARCH_MAX: Duration = Duration::from_secs(30);
+/// Paths that are kept beyond those of the last announcement.
+const EARLIER_MAX: usize = 4;
+
+/// One way to open a raft channel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Path {
+    /// As the route to `url` was opened, at `address`.
+    Route { url: RouteUrl, address: String },
+    /// As a gateway to `url` of `cluster`.
+    Gateway { url: RouteUrl, cluster: String },
+    /// By the [legacy](super::legacy) entrance of `server`.
+    Legacy { server: Identity, address: String },
+}
+
+impl Path {
+    /// Host and port.
+    pub(super) fn address(&self) -> String {
+        match self {
+            Self::Route { address, .. } | Self::Legacy { address, .. } => address.clone(),
+            Self::Gateway { url, .. } => url.address(),
+        }
+    }
+}
+
+/// The paths that may lead to one server.
+#[derive(Debug, Default)]
+pub(super) struct Paths {
+    /// The preferred one first.
+    all: Vec<Path>,
+    /// Address at which the server was last reached.
+    proven: Option<String>,
+    /// Rounds through the other paths since the server was last reached or announced, and the time of the next one.
+    searches: u32,
+    search_at: Duration,
+}
+
+impl Paths {
+    /// Adds announced paths, the most likely one first. Some earlier ones stay, since a route by gossip may lack the credentials of
+    /// a configured one. A legacy entrance stays only if it is announced again.
+    pub(super) fn update(&mut self, paths: Vec<Path>) {
+        let mut spare = EARLIER_MAX;
+        self.all.retain(|path| {
+            let is_kept = !paths.contains(path) && spare > 0 && !matches!(path, Path::Legacy { .. });
+            spare -= usize::from(is_kept);
+            is_kept || paths.contains(path)
+        });
+        for (rank, path) in paths.into_iter().enumerate() {
+            if !self.all.contains(&path) {
+                self.all.insert(if rank == 0 { 0 } else { self.all.len() }, path);
+            }
+        }
+        (self.searches, self.search_at) = (0, Duration::ZERO);
+    }
+
+    /// The paths to try at `now`, in order: the preferred one, and at growing intervals the others.
+    pub(super) fn round(&mut self, now: Duration) -> Vec<Path> {
+        if now < self.search_at {
+            return self.all.iter().take(1).cloned().collect();
+        }
+        self.search_at = now + (SEARCH_MIN * (1 << self.searches.min(16))).min(SEARCH_MAX);
+        self.searches = self.searches.saturating_add(1);
+        self.all.clone()
+    }
+
+    /// Notes that `path` led to the server.
+    pub(super) fn reached(&mut self, path: &Path) {
+        self.all.sort_by_key(|other| other != path);
+        self.proven = Some(path.address());
+        (self.searches, self.search_at) = (0, Duration::ZERO);
+    }
+
+    /// Whether the server was last reached at the address of `path`.
+    pub(super) fn is_proven(&self, path: &Path) -> bool {
+        self.proven == Some(path.address())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn path(port: u16) -> Path {
+        let address = format!("h:{port}");
+        let url = RouteUrl::parse(&address).unwrap();
+        Path::Route { url, address }
+    }
+
+    #[test]
+    fn other_paths_are_tried_at_growing_intervals() {
+        let mut paths = Paths::default();
+        assert_eq!(Paths::default().round(Duration::ZERO), []);
+        paths.update(vec![path(1), path(2)]);
+        let mut searches = |from_ms: u64| {
+            let times = (from_ms..from_ms + 60_000)
+                .step_by(100)
+                .map(Duration::from_millis);
+            times
+                .filter(|now| paths.round(*now) == [path(1), path(2)])
+                .count()
+        };
+        assert_eq!((searches(0), searches(60_000)), (10, 2));
+        paths.reached(&path(2));
+        assert_eq!(paths.round(Duration::ZERO), [path(2), path(1)]);
+        assert_eq!(paths.round(Duration::ZERO), [path(2)]);
+    }
+
+    #[test]
+    fn a_new_address_comes_first_and_few_old_ones_stay() {
+        let mut paths = Paths::default();
+        for port in 1..=9 {
+            paths.update(vec![path(port)]);
+        }
+        paths.reached(&path(7));
+        paths.update(vec![path(9)]);
+        assert_eq!(paths.round(Duration::ZERO), [7, 9, 8, 6, 5].map(path));
+        assert!(paths.is_proven(&path(7)) && !paths.is_proven(&path(9)));
+    }
+
+    #[test]
+    fn an_upgraded_server_is_not_dialled_by_its_legacy_entrance() {
+        let server = Identity::new(&natterjack_proto::route::RouteInfo::default(), "C");
+        let address = "h:1".into();
+        let mut paths = Paths::default();
+        paths.update(vec![Path::Legacy { server, address }, path(2)]);
+        paths.update(Vec::new());
+        assert_eq!(paths.round(Duration::ZERO), [path(2)]);
+    }
+}

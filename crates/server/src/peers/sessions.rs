@@ -1,0 +1,116 @@
+//! The open channels to all servers, and the choice of the one that takes a call.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use natterjack_raft::member::{ServerId, Way};
+
+use super::frames::Hello;
+use super::session::{Role, Session};
+
+/// The channels to one run of a server: at most one for each way and role.
+struct Open {
+    hello: Hello,
+    sessions: Vec<(Way, Arc<Session>)>,
+}
+
+/// Open channels, by server.
+#[derive(Default)]
+pub(super) struct Sessions(HashMap<ServerId, Open>);
+
+impl Sessions {
+    /// Adds a channel to `peer`. It ends the one that it replaces, and all those of an earlier run of that server.
+    pub(super) fn insert(&mut self, peer: ServerId, hello: &Hello, way: Way, session: &Arc<Session>) {
+        let open = self.0.entry(peer).or_insert_with(|| Open {
+            hello: hello.clone(),
+            sessions: Vec::new(),
+        });
+        let has_restarted = open.hello.incarnation != hello.incarnation;
+        let is_replaced = |(other_way, other): &mut (Way, Arc<Session>)| {
+            has_restarted || (*other_way == way && other.role == session.role)
+        };
+        for (_, replaced) in open.sessions.extract_if(.., is_replaced) {
+            replaced.end();
+        }
+        open.hello.clone_from(hello);
+        open.sessions.push((way, Arc::clone(session)));
+    }
+
+    /// Removes a channel that has ended.
+    pub(super) fn remove(&mut self, peer: ServerId, session: &Arc<Session>) {
+        if let Some(open) = self.0.get_mut(&peer) {
+            open.sessions.retain(|(_, other)| !Arc::ptr_eq(other, session));
+        }
+    }
+
+    /// The channel for calls to `peer`. One that this server dialled comes first, so that where both servers can dial, answers do
+    /// not queue behind the other server's calls.
+    pub(super) fn for_calls(&self, peer: ServerId, way: Way) -> Option<Arc<Session>> {
+        let sessions = self.0.get(&peer)?.sessions.iter();
+        let usable =
+            sessions.filter(|(other, session)| *other == way && session.role != Role::LegacyAccepted);
+        let (_, best) = usable.min_by_key(|(_, session)| session.role == Role::Accepted)?;
+        Some(Arc::clone(best))
+    }
+
+    /// The servers that this one is connected to by their legacy entrance.
+    pub(super) fn legacy_servers(&self) -> impl Iterator<Item = &Hello> {
+        let is_legacy = |(_, session): &(Way, Arc<Session>)| session.role == Role::LegacyDialled;
+        let legacy = self
+            .0
+            .values()
+            .filter(move |open| open.sessions.iter().any(is_legacy));
+        legacy.map(|open| &open.hello)
+    }
+
+    /// Ends the channels that `is_ended` selects by their role.
+    pub(super) fn end(&self, is_ended: impl Fn(Role) -> bool) {
+        let sessions = self.0.values().flat_map(|open| &open.sessions);
+        for (_, session) in sessions.filter(|(_, session)| is_ended(session.role)) {
+            session.end();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(sessions: &mut Sessions, incarnation: u64, role: Role) -> Arc<Session> {
+        let hello = Hello {
+            incarnation,
+            ..Hello::default()
+        };
+        let session = Arc::new(Session::new(role).0);
+        sessions.insert(1, &hello, Way::Bulk, &session);
+        session
+    }
+
+    fn chosen(sessions: &Sessions) -> Option<Role> {
+        sessions.for_calls(1, Way::Bulk).map(|session| session.role)
+    }
+
+    #[test]
+    fn calls_take_a_dialled_channel_or_else_an_accepted_one() {
+        let mut sessions = Sessions::default();
+        add(&mut sessions, 1, Role::LegacyAccepted);
+        assert_eq!(chosen(&sessions), None, "6d73180 answers no calls there");
+        add(&mut sessions, 1, Role::Accepted);
+        let dialled = add(&mut sessions, 1, Role::Dialled);
+        assert_eq!(chosen(&sessions), Some(Role::Dialled));
+        sessions.remove(1, &dialled);
+        assert_eq!(chosen(&sessions), Some(Role::Accepted));
+        assert!(sessions.for_calls(1, Way::Quick).is_none());
+    }
+
+    #[test]
+    fn an_upgraded_server_leaves_no_legacy_channel() {
+        let mut sessions = Sessions::default();
+        let legacy = add(&mut sessions, 1, Role::LegacyDialled);
+        assert_eq!(sessions.legacy_servers().count(), 1);
+        let first = add(&mut sessions, 2, Role::Accepted);
+        assert!(legacy.has_ended() && sessions.legacy_servers().count() == 0);
+        let second = add(&mut sessions, 2, Role::Accepted);
+        assert!(first.has_ended() && !second.has_ended());
+    }
+}

@@ -1,0 +1,138 @@
+//! Raft channels within a cluster: they are opened and admitted as routes are.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_config::cluster::RouteUrl;
+use natterjack_proto::route::{RouteConnect, RouteInfo};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::members::Slot;
+use super::task::{Origin, Task};
+use crate::conn::CloseReason;
+use crate::listen;
+use crate::peers::upgrade::next_info;
+use crate::peers::{Identity, Path, legacy};
+use crate::server::Server;
+use crate::server_link::{Refused, ServerLink};
+
+/// Longest wait for the route of a server whose channel has overtaken it.
+const ROUTE_WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Asks for a channel on `stream` with the TLS and the credentials of a route to `url`. Returns the other server's INFO.
+///
+/// # Errors
+/// The handshake fails.
+pub(crate) async fn request(
+    server: &Arc<Server>,
+    stream: TcpStream,
+    url: &RouteUrl,
+) -> io::Result<(ServerLink, RouteInfo)> {
+    let cluster = server.cluster.get().ok_or(io::ErrorKind::NotConnected)?;
+    let origin = Origin::Dialled {
+        url: url.clone(),
+        slot: Slot::Every,
+        is_configured: false,
+        reached: None,
+    };
+    let (address, begun) = (stream.peer_addr()?, cluster.begin_handshake());
+    let mut task = Task::new(
+        Arc::clone(server),
+        Arc::clone(cluster),
+        stream,
+        address,
+        origin,
+        begun,
+    );
+    if !task.encrypt().await {
+        return Err(Refused::silently(CloseReason::TlsHandshakeFailure).into());
+    }
+    let mut connect = task.connect(url);
+    connect.nj_raft_name.clone_from(&server.name);
+    let mut line = Vec::new();
+    connect.encode(&mut line);
+    task.link.say(&line);
+    let info = next_info(&mut task.link).await?;
+    if !info.nj_raft_channels {
+        return Err(io::Error::other("the server offers no raft channels"));
+    }
+    Ok((task.link.detach(), info))
+}
+
+impl Task {
+    /// Tells JetStream of the server that sent `info` in a route's handshake, and how to reach it.
+    pub(super) fn introduce_peer(&self, info: &RouteInfo) {
+        let Some(peers) = self.server.peers.get().filter(|_| !info.nj_raft.is_empty()) else {
+            return;
+        };
+        let paths = match &self.origin {
+            _ if legacy::is_needed_for(info) => vec![Path::Legacy {
+                server: Identity::new(info, &self.cluster.name()),
+                address: info.nj_raft.clone(),
+            }],
+            Origin::Dialled { url, .. } => {
+                let has_own_port = info.nj_raft != listen::join(&info.host, info.port);
+                let own_port = has_own_port.then(|| info.nj_raft.clone());
+                // The URL may resolve to several servers, so the channel goes to the address that the route reached.
+                let addresses = own_port.into_iter().chain([self.link.conn.address.to_string()]);
+                let path = |address| Path::Route {
+                    url: url.clone(),
+                    address,
+                };
+                addresses.map(path).collect()
+            }
+            // The other server opens the channels.
+            Origin::Accepted { .. } => Vec::new(),
+        };
+        peers.met(&info.server_name, paths);
+    }
+
+    /// Serves the channel that `connect` asked for, after its login. The server must have a route as well, so that it has passed all
+    /// checks of one.
+    pub(super) async fn serve_channel(&mut self, connect: RouteConnect) -> Result<(), Refused> {
+        let refused = |text| Refused::saying(text, CloseReason::ProtocolViolation);
+        let peers = self
+            .server
+            .peers
+            .get()
+            .ok_or_else(|| refused("JetStream is not enabled"))?;
+        let caller = Identity {
+            id: connect.name,
+            name: connect.nj_raft_name,
+            cluster: self.cluster.name(),
+        };
+        let routed = async {
+            loop {
+                let changed = self.cluster.changed.notified();
+                let is_caller =
+                    |info: &RouteInfo| info.server_id == caller.id && info.server_name == caller.name;
+                if self
+                    .cluster
+                    .members
+                    .lock()
+                    .remotes()
+                    .any(|remote| is_caller(&remote.info))
+                {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        let routed = timeout(ROUTE_WAIT_MAX, routed).await;
+        routed.map_err(|_| refused("Rejecting raft channel of a server without a route"))?;
+        peers.serve(self.link.detach(), caller).await;
+        Ok(())
+    }
+
+    /// Refuses a route on the port of `cluster.raft`.
+    pub(super) fn check_route_port(&self) -> Result<(), Refused> {
+        let port = self.link.conn.io.local_address().map(|address| address.port());
+        if port.is_some() && port == self.server.peers.get().and_then(|peers| peers.own_port()) {
+            let text = "attempted to connect a route to the raft port";
+            return Err(Refused::saying(text, CloseReason::IncorrectPort));
+        }
+        Ok(())
+    }
+}

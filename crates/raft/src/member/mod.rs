@@ -63,7 +63,7 @@ use storage::RaftLog;
 use thrift::Thrift;
 use types::MemberTypes;
 use voter::{SharedVoting, Voter};
-use wire::{Call, Here, Reply, Request, Response};
+use wire::{Call, Here, Reply, Response};
 
 /// Longest time until openraft knows of a checkpoint.
 const KNOWN: Duration = Duration::from_secs(10);
@@ -420,10 +420,23 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// # Errors
     /// When the request cannot be read, or this member has ended.
     pub async fn answer(&self, request: Bytes) -> io::Result<Bytes> {
-        let request = Request::decode(request).map_err(io::Error::other)?;
-        let call = request
-            .call
-            .ok_or_else(|| io::Error::other("a request without content"))?;
+        self.handle(Call::from_request(request)?).await
+    }
+
+    /// The same for a transport that has authenticated its `caller`.
+    ///
+    /// # Errors
+    /// As [`Self::answer`], and when the request is made in the name of another server.
+    pub async fn answer_from(&self, caller: ServerId, request: Bytes) -> io::Result<Bytes> {
+        let call = Call::from_request(request)?;
+        if call.sender().is_some_and(|sender| sender != caller) {
+            let text = "the request is made in the name of another server";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
+        }
+        self.handle(call).await
+    }
+
+    async fn handle(&self, call: Call) -> io::Result<Bytes> {
         let ended = |error: &dyn fmt::Display| io::Error::other(error.to_string());
         let reply = match call {
             Call::Append(append) => {

@@ -153,6 +153,27 @@ pub(super) enum Call {
     Where(bool),
 }
 
+impl Call {
+    /// Decodes a [`Request`].
+    pub(super) fn from_request(request: Bytes) -> io::Result<Self> {
+        let request = Request::decode(request).map_err(io::Error::other)?;
+        request
+            .call
+            .ok_or_else(|| io::Error::other("a request without content"))
+    }
+
+    /// The leader or candidate in whose name the call is made.
+    pub(super) fn sender(&self) -> Option<ServerId> {
+        match self {
+            Self::Append(Append { vote, .. })
+            | Self::Ask(Ask { vote, .. })
+            | Self::Hand(Hand { vote, .. })
+            | Self::Lacks(Lacks { vote, .. }) => vote.as_ref().map(|vote| vote.server),
+            Self::Where(_) => None,
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Request {
     #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5")]

@@ -496,7 +496,10 @@ impl Peers {
                 // One that is stuck has others refused, and takes no memory for them.
                 let _place = seat.room.try_acquire().map_err(io::Error::other)?;
                 let mib = u32::try_from(body.len() >> 20).unwrap_or(0);
-                let answer = timeout(CALL_MAX + CALL_MAX_PER_MIB * mib, seat.member.answer(body));
+                let answer = timeout(
+                    CALL_MAX + CALL_MAX_PER_MIB * mib,
+                    seat.member.answer_from(from, body),
+                );
                 answer.await.map_err(|_| late())?
             }
             Item::Ask(Call { to, body }) => {

@@ -276,6 +276,20 @@ async fn a_channel_belongs_to_the_server_that_logged_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_server_asks_for_votes_only_in_its_own_name() {
+    let (node, caller) = (Node::start("a").await, peers(own("b")));
+    introduce(&[&node.peers, &caller]).await;
+    let (transport, to) = (caller.transport(7), node.peers.me());
+    // A request for a vote in term 1, whose ballot names server 9.
+    let forged = Bytes::from_static(&[0x12, 6, 0x1a, 4, 0x08, 1, 0x10, 9]);
+    let refused = transport.call(to, forged, Way::Quick).await.unwrap_err();
+    assert!(
+        refused.to_string().contains("name of another server"),
+        "{refused}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_legacy_entrance_admits_only_the_run_that_was_dialled() {
     let (a, old) = (peers(own("a")), peers(own("old")));
     assert_eq!(a.legacy_caller(&old.hello()), None);

@@ -3,7 +3,7 @@
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
 use super::types::RaftEntry;
-use super::wire::{Append, Ask};
+use super::wire::{Append, Ask, Request};
 use super::world::{Disk as _, now};
 use super::*;
 

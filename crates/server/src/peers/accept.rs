@@ -46,6 +46,7 @@ where
         Caller::LoggedIn(identity) => (Some(identity), None),
         Caller::Legacy(slot) => (None, Some(slot)),
     };
+    let ping_timeout = frames::PING_ANSWER_MAX.max(peers.own.election_timeout);
     let (opened, mut channels) = mpsc::channel(1);
     let greeter = Greeter {
         peers,
@@ -61,7 +62,7 @@ where
         .max_concurrent_streams(1)
         .max_frame_size(frames::HTTP_FRAME_BYTES)
         .keep_alive_interval(frames::PING)
-        .keep_alive_timeout(frames::PING_ANSWER_MAX);
+        .keep_alive_timeout(ping_timeout);
     let connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     let channel = async move {
         let opened = timeout(GREETING_MAX, channels.recv()).await;

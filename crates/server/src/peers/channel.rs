@@ -16,7 +16,7 @@ use super::pieces::Assembly;
 use super::session::Session;
 use super::{BEAT, Peers};
 
-/// Silence after which a control channel is closed.
+/// Silence after which a control channel is closed, unless the election timeout is longer.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How long a channel within the cluster outlives the last route to its server. Routes reconnect sooner after a reload.
 const WITHOUT_ROUTE_MAX: Duration = Duration::from_secs(10);
@@ -80,6 +80,7 @@ impl Channel {
         let mut leads = self.peers.leads.subscribe();
         let (mut received_at, mut routed_at) = (Instant::now(), Instant::now());
         let is_control = self.way == Way::Quick;
+        let silence_max = SILENCE_MAX.max(self.peers.own.election_timeout);
         let mut count = 0_u32;
         loop {
             tokio::select! {
@@ -94,7 +95,7 @@ impl Channel {
                     if self.has_route() {
                         routed_at = Instant::now();
                     }
-                    let is_silent = is_control && received_at.elapsed() > SILENCE_MAX;
+                    let is_silent = is_control && received_at.elapsed() > silence_max;
                     if is_silent || self.session.has_ended() || routed_at.elapsed() > WITHOUT_ROUTE_MAX {
                         return;
                     }

@@ -44,7 +44,7 @@ fn refused(status: &Status) -> io::Error {
 }
 
 /// Starts HTTP/2 on `stream`.
-async fn begin<S>(stream: S) -> io::Result<SendRequest<Body>>
+async fn begin<S>(peers: &Peers, stream: S) -> io::Result<SendRequest<Body>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -54,7 +54,7 @@ where
         .initial_connection_window_size(frames::WINDOW_BYTES)
         .max_frame_size(frames::HTTP_FRAME_BYTES)
         .keep_alive_interval(frames::PING)
-        .keep_alive_timeout(frames::PING_ANSWER_MAX)
+        .keep_alive_timeout(frames::PING_ANSWER_MAX.max(peers.own.election_timeout))
         .keep_alive_while_idle(true);
     let (sender, connection) = http
         .handshake(TokioIo::new(stream))
@@ -76,7 +76,7 @@ pub(super) async fn open<S>(
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let sender = begin(stream).await?;
+    let sender = begin(peers, stream).await?;
     let (session, outgoing) = Session::new(role);
     session.say(Item::Hello(peers.hello()));
     let mut request = Request::new(outgoing);

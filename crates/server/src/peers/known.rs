@@ -11,7 +11,7 @@ use super::Peer;
 use super::frames::{Beat, Hello};
 use super::paths::{Path, Paths};
 
-/// Silence after which a server counts as offline.
+/// Silence after which a server counts as offline, unless `cluster.election_timeout` is longer.
 const SILENCE: Duration = Duration::from_secs(1);
 /// Servers that are remembered.
 const SERVERS_MAX: usize = 1024;
@@ -19,6 +19,8 @@ const SERVERS_MAX: usize = 1024;
 /// Another server.
 #[derive(Debug, Default)]
 struct Known {
+    /// The configured election timeout.
+    timeout: Duration,
     hello: Hello,
     /// For the control and the bulk channel, which search on their own. `None` until a route or gateway has announced the server.
     paths: Option<(Paths, Paths)>,
@@ -35,7 +37,10 @@ struct Known {
 impl Known {
     fn is_online(&self, now: Duration) -> bool {
         let is_there = !self.refuses && !self.beat.is_leaving;
-        is_there && self.heard.is_some_and(|at| now.saturating_sub(at) <= SILENCE)
+        is_there
+            && self
+                .heard
+                .is_some_and(|at| now.saturating_sub(at) <= self.timeout.max(SILENCE))
     }
 }
 
@@ -43,16 +48,32 @@ impl Known {
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     servers: BTreeMap<ServerId, Known>,
+    timeout: Duration,
 }
 
 impl Directory {
-    /// Notes that a route or gateway announced server `name`. Returns its number the first time.
-    pub(super) fn met(&mut self, name: &str, paths: Vec<Path>) -> Option<ServerId> {
-        let id = server_id(name);
+    /// An empty directory, for a cluster with this election `timeout`.
+    pub(super) const fn new(timeout: Duration) -> Self {
+        Self {
+            servers: BTreeMap::new(),
+            timeout,
+        }
+    }
+
+    /// The entry of `id`, which is added if there is room.
+    fn entry(&mut self, id: ServerId) -> Option<&mut Known> {
         if !self.servers.contains_key(&id) && self.servers.len() >= SERVERS_MAX {
             return None;
         }
         let known = self.servers.entry(id).or_default();
+        known.timeout = self.timeout;
+        Some(known)
+    }
+
+    /// Notes that a route or gateway announced server `name`. Returns its number the first time.
+    pub(super) fn met(&mut self, name: &str, paths: Vec<Path>) -> Option<ServerId> {
+        let id = server_id(name);
+        let known = self.entry(id)?;
         if known.hello.name.is_empty() {
             name.clone_into(&mut known.hello.name);
         }
@@ -80,10 +101,7 @@ impl Directory {
     /// Why it is not spoken with: another server of that name is there.
     pub(super) fn greeted(&mut self, hello: &Hello, now: Duration) -> Result<ServerId, String> {
         let id = server_id(&hello.name);
-        if !self.servers.contains_key(&id) && self.servers.len() >= SERVERS_MAX {
-            return Err("too many servers".into());
-        }
-        let known = self.servers.entry(id).or_default();
+        let known = self.entry(id).ok_or("too many servers")?;
         if known.hello.incarnation != hello.incarnation {
             if known.lanes > 0 && known.is_online(now) {
                 return Err(format!("another server is named {:?}", hello.name));
@@ -238,6 +256,13 @@ mod tests {
         directory.left(id, 1);
         directory.greeted(&hello(2), ms(4)).unwrap();
         assert!(!leads(&directory, 7));
+    }
+
+    #[test]
+    fn a_longer_election_timeout_keeps_a_silent_server_online() {
+        let mut directory = Directory::new(ms(5000));
+        let id = directory.greeted(&hello(1), ms(0)).unwrap();
+        assert!(directory.is_online(id, ms(5000)) && !directory.is_online(id, ms(5001)));
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! ```
 
 mod accept;
+mod calls;
 mod channel;
 mod client;
 mod dial;
@@ -33,18 +34,17 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use natterjack_raft::Member;
-use natterjack_raft::member::{Elections, Members, ServerId, Transport, Way, agree_for_lost, server_id};
+use natterjack_raft::member::{Elections, Members, ServerId, Way, server_id};
 use natterjack_store::disk::HugePages;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
 
 use crate::listen::{self, Listener};
 use crate::route::{self, Cluster};
 use crate::server::Server;
 use crate::spawn::vital;
-use frames::{Beat, Call, Hello, Item};
+use frames::{Beat, Hello};
 use known::Directory;
 use schedule::{Course, Seat};
 use sessions::Sessions;
@@ -56,9 +56,6 @@ pub(crate) use upgrade::Identity;
 const BEAT: Duration = Duration::from_millis(250);
 /// Longest time to open a channel, which takes up to six round trips, a DNS lookup and a password check.
 const GREETING_MAX: Duration = Duration::from_secs(15);
-/// Longest wait for an answer, and for each MiB of the request.
-const CALL_MAX: Duration = Duration::from_secs(5);
-const CALL_MAX_PER_MIB: Duration = Duration::from_secs(1);
 /// Requests that one group answers at a time.
 const GROUP_CALLS_MAX: usize = 16;
 /// Protocol level that this version understands.
@@ -210,14 +207,6 @@ pub(crate) struct Hosted {
     seat: Arc<Seat>,
 }
 
-fn away() -> io::Error {
-    io::Error::new(io::ErrorKind::NotConnected, "the server is not connected")
-}
-
-fn late() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the server does not answer in time")
-}
-
 /// Meets the other servers with JetStream, if this one has it and belongs to a cluster. Comes before JetStream is on.
 ///
 /// # Errors
@@ -267,6 +256,7 @@ impl Peers {
     fn start(own: Own, listening: Option<SocketAddr>, server: Option<&Arc<Server>>) -> Arc<Self> {
         let peers = Arc::new(Self {
             me: server_id(&own.name),
+            directory: Mutex::new(Directory::new(own.election_timeout)),
             own,
             server: server.map(Arc::downgrade).unwrap_or_default(),
             cluster: server.and_then(|server| server.cluster.get().cloned()),
@@ -280,7 +270,6 @@ impl Peers {
             lost_hubs: Mutex::default(),
             rescue_until: AtomicU64::new(0),
             full: ArcSwap::default(),
-            directory: Mutex::default(),
             sessions: Mutex::default(),
             seats: Mutex::default(),
             handlers: Mutex::default(),
@@ -456,61 +445,6 @@ impl Peers {
         }
     }
 
-    /// Has `to`, which may be this server, answer a small request. Ends within 15 s.
-    pub(crate) async fn ask(&self, to: ServerId, what: Ask) -> io::Result<Bytes> {
-        let call = Call {
-            to: u64::from(what.topic as u8),
-            body: what.body,
-        };
-        if to == self.me {
-            let answer = timeout(CALL_MAX, self.answer(to, Item::Ask(call)));
-            return answer.await.map_err(|_| late())?;
-        }
-        self.call(to, Way::Bulk, Item::Ask(call)).await
-    }
-
-    /// Has `handler` answer what servers ask about `topic`.
-    pub(crate) fn answering(&self, topic: Topic, handler: Handler) {
-        let topic = u64::from(topic as u8);
-        self.handlers.lock().insert(topic, Arc::new(handler));
-    }
-
-    /// Whether a channel takes calls to `to`.
-    fn is_connected(&self, to: ServerId, way: Way) -> bool {
-        self.sessions.lock().for_calls(to, way).is_some()
-    }
-
-    async fn call(&self, to: ServerId, way: Way, item: Item) -> io::Result<Bytes> {
-        let session = self.sessions.lock().for_calls(to, way).ok_or_else(away)?;
-        let mib = u32::try_from(item.body_len() >> 20).unwrap_or(0);
-        let answer = timeout(CALL_MAX + CALL_MAX_PER_MIB * mib, session.call(item));
-        answer.await.map_err(|_| late())?
-    }
-
-    /// Answers a call of server `from`.
-    async fn answer(&self, from: ServerId, item: Item) -> io::Result<Bytes> {
-        match item {
-            Item::Raft(Call { to, body }) => {
-                let seat = self.seats.lock().get(&to).cloned();
-                let seat = seat.ok_or_else(|| io::Error::other("the group is not here"))?;
-                // One that is stuck has others refused, and takes no memory for them.
-                let _place = seat.room.try_acquire().map_err(io::Error::other)?;
-                let mib = u32::try_from(body.len() >> 20).unwrap_or(0);
-                let answer = timeout(
-                    CALL_MAX + CALL_MAX_PER_MIB * mib,
-                    seat.member.answer_from(from, body),
-                );
-                answer.await.map_err(|_| late())?
-            }
-            Item::Ask(Call { to, body }) => {
-                let handler = self.handlers.lock().get(&to).cloned();
-                let handler = handler.ok_or_else(|| io::Error::other("nobody answers this"))?;
-                handler(from, body).await
-            }
-            _ => Err(io::Error::other("this is no question")),
-        }
-    }
-
     /// Since this server began.
     fn now(&self) -> Duration {
         self.started.elapsed()
@@ -558,19 +492,6 @@ impl Peers {
             return Err(format!("another server is named {:?}", hello.name));
         }
         self.directory.lock().greeted(hello, self.now())
-    }
-}
-
-impl Transport for PeerTransport {
-    async fn call(&self, to: ServerId, request: Bytes, way: Way) -> io::Result<Bytes> {
-        if self.peers.is_stood_in_for(to, self.group) {
-            return agree_for_lost(request);
-        }
-        let call = Call {
-            to: self.group,
-            body: request,
-        };
-        self.peers.call(to, way, Item::Raft(call)).await
     }
 }
 

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use natterjack_raft::member::{
-    Done, Event, Extent, Flight, LogStorage, Members, Position, Record, Start, Vote, What,
+    Done, Event, Extent, Flight, LogStorage, Members, Position, Record, Start, Transport as _, Vote, What,
 };
 use natterjack_store::{EntryBody, LogIndex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-use tokio::time::interval;
+use tokio::time::{interval, timeout};
 
 use super::accept::Caller;
 use super::channel::Channel;
+use super::frames::Item;
 use super::session::{Role, Session};
 use super::*;
 

@@ -1,0 +1,102 @@
+//! Calls between servers: sends them on an open channel, and passes received ones to a group's member or a topic's handler.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use natterjack_raft::member::{ServerId, Transport, Way, agree_for_lost};
+use tokio::time::timeout;
+
+use super::frames::{Call, Item};
+use super::{Ask, Handler, PeerTransport, Peers, Topic};
+
+/// Longest wait for the answer of a topic's handler.
+const ASK_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the answer of a member. The first append of a term can take four syncs.
+const RAFT_CALL_MAX: Duration = Duration::from_secs(12);
+/// Added to both for each MiB of the request.
+const PER_MIB: Duration = Duration::from_secs(1);
+
+fn time_limit(call: &Item) -> Duration {
+    let base = if matches!(call, Item::Raft(_)) {
+        RAFT_CALL_MAX
+    } else {
+        ASK_MAX
+    };
+    base + PER_MIB * u32::try_from(call.body_len() >> 20).unwrap_or(0)
+}
+
+fn away() -> io::Error {
+    io::Error::new(io::ErrorKind::NotConnected, "the server is not connected")
+}
+
+fn late() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "the server does not answer in time")
+}
+
+impl Peers {
+    /// Sends a small request to `to`, which may be this server. Ends within 15 s.
+    pub(crate) async fn ask(&self, to: ServerId, what: Ask) -> io::Result<Bytes> {
+        let call = Call {
+            to: u64::from(what.topic as u8),
+            body: what.body,
+        };
+        if to == self.me {
+            let answer = timeout(ASK_MAX, self.answer(to, Item::Ask(call)));
+            return answer.await.map_err(|_| late())?;
+        }
+        self.call(to, Way::Bulk, Item::Ask(call)).await
+    }
+
+    /// Registers the handler of `topic`.
+    pub(crate) fn answering(&self, topic: Topic, handler: Handler) {
+        let topic = u64::from(topic as u8);
+        self.handlers.lock().insert(topic, Arc::new(handler));
+    }
+
+    /// Whether a channel takes calls to `to`.
+    pub(super) fn is_connected(&self, to: ServerId, way: Way) -> bool {
+        self.sessions.lock().for_calls(to, way).is_some()
+    }
+
+    async fn call(&self, to: ServerId, way: Way, item: Item) -> io::Result<Bytes> {
+        let session = self.sessions.lock().for_calls(to, way).ok_or_else(away)?;
+        let answer = timeout(time_limit(&item), session.call(item));
+        answer.await.map_err(|_| late())?
+    }
+
+    /// Answers a call of server `from`.
+    pub(super) async fn answer(&self, from: ServerId, item: Item) -> io::Result<Bytes> {
+        let limit = time_limit(&item);
+        match item {
+            Item::Raft(Call { to, body }) => {
+                let seat = self.seats.lock().get(&to).cloned();
+                let seat = seat.ok_or_else(|| io::Error::other("the group is not here"))?;
+                // Limit calls per group, so that a stuck group rejects calls instead of queueing them.
+                let _place = seat.room.try_acquire().map_err(io::Error::other)?;
+                let answer = timeout(limit, seat.member.answer_from(from, body));
+                answer.await.map_err(|_| late())?
+            }
+            Item::Ask(Call { to, body }) => {
+                let handler = self.handlers.lock().get(&to).cloned();
+                let handler = handler.ok_or_else(|| io::Error::other("nobody answers this"))?;
+                handler(from, body).await
+            }
+            _ => Err(io::Error::other("this is no question")),
+        }
+    }
+}
+
+impl Transport for PeerTransport {
+    async fn call(&self, to: ServerId, request: Bytes, way: Way) -> io::Result<Bytes> {
+        if self.peers.is_stood_in_for(to, self.group) {
+            return agree_for_lost(request);
+        }
+        let call = Call {
+            to: self.group,
+            body: request,
+        };
+        self.peers.call(to, way, Item::Raft(call)).await
+    }
+}

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_nats::Client;
+use futures_util::StreamExt as _;
 use natterjack_tests::{Outcome, api, cluster, eventually, patient, run_within, within};
 use serde_json::{Value, json};
 
@@ -119,6 +120,41 @@ fn stream_features_survive_a_kill_of_the_leader() -> Outcome {
         for copy in ["MIRROR", "SOURCED"] {
             holds(&client, copy, goes_on).await?;
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_fast_batch_continues_after_a_step_down() -> Outcome {
+    run_within(LIMIT, async {
+        let servers = cluster(3, "").await?;
+        let client = servers[0].client().await?;
+        api(
+            &client,
+            "STREAM.CREATE.S",
+            r#"{"name":"S","num_replicas":3,"allow_batched":true}"#,
+        )
+        .await?;
+        let mut answers = client.subscribe("loader.>").await?;
+        let mut next_answer = async || -> Outcome<Value> {
+            let answer = answers.next().await;
+            Ok(serde_json::from_slice(&answer.ok_or("no answer")?.payload)?)
+        };
+        let send = |number: u64, operation: u8| {
+            client.publish_with_reply(
+                "S",
+                format!("loader.dump.50.fail.{number}.{operation}.$FI"),
+                "row".into(),
+            )
+        };
+        send(1, 0).await?;
+        send(2, 1).await?;
+        assert_eq!(next_answer().await?["seq"], 0);
+        api(&client, "STREAM.LEADER.STEPDOWN.S", "").await?;
+        assert_eq!(next_answer().await?["seq"], 2);
+        send(3, 2).await?;
+        let end = next_answer().await?;
+        assert_eq!((&end["count"], &end["seq"]), (&3.into(), &3.into()), "{end}");
         Ok(())
     })
 }

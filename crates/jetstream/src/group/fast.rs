@@ -6,6 +6,7 @@ use natterjack_store::Seq;
 
 use super::{Extra, StreamGroup};
 use crate::clock::Now;
+use crate::consumer::{put, take};
 use crate::effect::Effects;
 use crate::stream::fast::{FastReply, Flowing, Op, Step};
 use crate::stream::{Incoming, Verdict, has_api_level, without_api_level};
@@ -14,6 +15,33 @@ use crate::stream::{Incoming, Verdict, has_api_level, without_api_level};
 const WRONG_LAST_MSG_ID: u16 = 10070;
 
 impl StreamGroup {
+    /// The open fast batches of a [drained](Self::is_drained) leader, for its successor; `None` without any.
+    #[must_use]
+    pub fn fast_batches(&self) -> Option<Vec<u8>> {
+        if self.stream.flows.is_empty() || !self.is_drained() {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        put(&mut bytes, self.stream.store.state().last_seq.0);
+        self.stream.flows.encode(&mut bytes);
+        Some(bytes)
+    }
+
+    /// Continues the [fast batches](Self::fast_batches) of the previous leader, and tells their publishers how far they are stored.
+    /// Does nothing if that leader stored further messages, since their positions are unknown.
+    pub fn adopt_fast_batches(&mut self, mut bytes: &[u8], now: Now, fx: &mut dyn Effects) {
+        if take(&mut bytes) != Some(self.stream.store.state().last_seq.0) {
+            return;
+        }
+        while let Some(at) = self
+            .stream
+            .flows
+            .adopt(&mut bytes, now, &self.stream.batch_limits)
+        {
+            self.ack_flow(&at, at.subject, fx);
+        }
+    }
+
     /// Takes a message of a fast batch.
     pub(super) fn publish_fast(
         &mut self,

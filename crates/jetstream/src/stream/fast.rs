@@ -10,6 +10,7 @@ use super::Incoming;
 use super::text::number;
 use crate::batching::{self, BatchLimits};
 use crate::clock::Now;
+use crate::consumer::{put, put_bytes, take, take_bytes};
 use crate::limits::{BATCH_ID_BYTES_MAX, FAST_FLOW, FAST_FLOW_MAX};
 
 /// End of the reply subject of fast batches.
@@ -30,6 +31,7 @@ pub(crate) enum Op {
 /// Parts of a reply subject: `<prefix>.<id>.<flow>.<gap>.<seq>.<op>.$FI`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FastReply<'a> {
+    pub(crate) subject: &'a [u8],
     pub(crate) id: &'a [u8],
     flow: u64,
     /// Whether the batch ends when a message is missing.
@@ -70,6 +72,7 @@ impl<'a> FastReply<'a> {
         let id = tokens.next().filter(|id| !id.is_empty())?;
         tokens.next()?;
         Some(Self {
+            subject: reply,
             id,
             flow: flow.filter(|n| *n > 0).unwrap_or(FAST_FLOW).min(FAST_FLOW_MAX),
             gap_fails,
@@ -95,6 +98,8 @@ pub(crate) struct Flowing {
     most: u64,
     /// Whether it ends when a message is missing, as its first message says.
     pub(crate) gap_fails: bool,
+    /// Reply subject of its first message, at which a new leader reaches the publisher.
+    reply: Vec<u8>,
     touched_ns: u64,
     _permit: batching::Permit,
 }
@@ -148,6 +153,38 @@ impl Flows {
 
     pub(crate) fn clear(&mut self) {
         self.open.clear();
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Appends the open batches to `out`, for the next leader.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        for flow in self.open.values() {
+            put_bytes(out, &flow.reply);
+            for number in [flow.last, flow.stored.0, flow.every] {
+                put(out, number);
+            }
+        }
+    }
+
+    /// Continues the next batch of those that [`Self::encode`] wrote, with all its messages acknowledged. Returns its reply subject;
+    /// `None` at the end, or if there is no room.
+    pub(crate) fn adopt<'a>(
+        &mut self,
+        bytes: &mut &'a [u8],
+        now: Now,
+        limits: &BatchLimits,
+    ) -> Option<FastReply<'a>> {
+        let at = FastReply::parse(take_bytes(bytes)?)?;
+        let (last, stored, every) = (take(bytes)?, Seq(take(bytes)?), take(bytes)?.clamp(1, at.flow));
+        let ack_at = last.checked_add(every)?;
+        let is_open = self.begin(now, &at, self.open.len(), limits) == Step::First;
+        let flow = self.open.get_mut(at.id).filter(|_| is_open)?;
+        (flow.last, flow.acked, flow.stored) = (last, last, stored);
+        (flow.every, flow.ack_at) = (every, ack_at);
+        Some(at)
     }
 
     /// When the next batch times out, monotonic.
@@ -213,6 +250,7 @@ impl Flows {
             every,
             most: at.flow,
             gap_fails: at.gap_fails,
+            reply: at.subject.to_vec(),
             touched_ns: now.mono_ns,
             _permit: taken,
         };

@@ -70,6 +70,8 @@ pub(crate) struct StreamTask {
     creations: Creations,
     groups: Groups,
     pulls: Pulls,
+    /// Open fast batches of the leader that is handing over, in case this server succeeds it.
+    pub(super) fast_batches: Vec<u8>,
     /// Deliver subjects watched, by consumer.
     pub(super) watched: HashMap<u32, Vec<u8>>,
     upkeep_at: u64,
@@ -110,6 +112,7 @@ impl StreamTask {
             unleased: Unleased::default(),
             creations: Creations::default(),
             pulls: Pulls::default(),
+            fast_batches: Vec::new(),
             watched: HashMap::new(),
             upkeep_at: 0,
             upkept_at: 0,

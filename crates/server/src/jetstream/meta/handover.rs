@@ -76,6 +76,8 @@ pub(crate) enum HandoverRequest {
         consumer: u32,
         missed: Vec<MissedRequest>,
     },
+    /// Continue these fast batches if you become the leader.
+    FastBatches(Encoded),
     /// As the stream's leader, take back the consumers of the sender, which stops.
     Recall,
 }
@@ -182,9 +184,19 @@ impl MetaGroup {
         stream.is_draining.store(true, Ordering::Release);
         stream.ask(|task| task.listen()).await;
         pause.drain().await;
+        self.share_fast_batches(stream).await;
         self.hand_over_to(&member, peers, placement).await?;
         wait_until(|| async { !stream.serves() }).await;
         Ok(())
+    }
+
+    /// Sends the open fast batches to the other replicas. The successor needs them before its first message.
+    async fn share_fast_batches(&self, stream: &Stream) {
+        let batches = stream.ask(|task| task.group.fast_batches()).await.flatten();
+        if let Some((batches, group)) = batches.zip(self.held.group_of(stream)) {
+            self.request_all(group, HandoverRequest::FastBatches(Encoded::new(&batches)))
+                .await;
+        }
     }
 
     /// Has `next` report the deliveries of the consumers that it serves: once elected, it continues from the log.
@@ -264,8 +276,7 @@ impl MetaGroup {
 
     /// Sends copies of waiting pulls to the other replicas of a stream.
     pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Encoded)>) {
-        let others = self.replica_servers(group).filter(|id| *id != self.peers.me());
-        join_all(others.map(|id| self.request(id, group, HandoverRequest::Copies(copies.clone())))).await;
+        self.request_all(group, HandoverRequest::Copies(copies)).await;
     }
 
     /// Offers `pulls` to all replicas until one serves their consumer. Returns whether one took them in time.
@@ -280,9 +291,12 @@ impl MetaGroup {
         taken.await.is_some()
     }
 
-    fn replica_servers(&self, group: u64) -> impl Iterator<Item = ServerId> {
+    /// Sends `request` to the other replicas of a stream.
+    async fn request_all(&self, group: u64, request: HandoverRequest) {
         let assigned = self.read(|registry| registry.group(group).cloned());
-        assigned.map(|a| self.servers_of(&a)).into_iter().flatten()
+        let servers = assigned.map(|a| self.servers_of(&a)).into_iter().flatten();
+        let others = servers.filter(|id| *id != self.peers.me());
+        join_all(others.map(|id| self.request(id, group, request.clone()))).await;
     }
 
     /// Returns whether `server` carried out `request` in time.
@@ -321,6 +335,11 @@ impl MetaGroup {
                     let consumers = task.group.consumers();
                     consumers.pause_deliveries(consumer, until_ns, clock::now());
                 });
+            }
+            HandoverRequest::FastBatches(batches) => {
+                stream
+                    .ask(move |task| task.fast_batches = batches.bytes())
+                    .await?;
             }
             HandoverRequest::Recall => {
                 let recalled = consumers_at(&stream, from).await.into_iter();

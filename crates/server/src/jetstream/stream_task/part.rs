@@ -203,6 +203,9 @@ impl StreamTask {
     fn elected(&mut self, term: u64) {
         self.follows = false;
         self.group.propose_first_config();
+        let batches = std::mem::take(&mut self.fast_batches);
+        self.group
+            .adopt_fast_batches(&batches, clock::now(), &mut self.wire);
         self.stream.leads.store(term, Ordering::Release);
         self.stream.consumers.write().clear();
         self.know_consumers();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::session::Session;
+use crate::session::{Session, pause};
 
 /// Longest wait for the new leader.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +41,7 @@ async fn await_successor(before: &Value, info: impl AsyncFn() -> anyhow::Result<
     loop {
         match timeout(limit, info()).await {
             Ok(Ok(info)) if has_leader(&info) && leadership(&info) != leadership(before) => return info,
-            Ok(_) => sleep(RETRY_DELAY).await,
+            Ok(_) => pause(RETRY_DELAY).await,
             Err(_) => limit *= 2,
         }
     }

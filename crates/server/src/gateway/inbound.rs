@@ -112,7 +112,7 @@ async fn end(link: &ServerLink, refused: Option<Refused>) {
     link.finish().await;
 }
 
-/// What a server of another cluster has logged in for.
+/// Purpose for which a server of another cluster has logged in.
 enum Purpose {
     Gateway(Box<RouteInfo>),
     Raft(Box<RouteConnect>),

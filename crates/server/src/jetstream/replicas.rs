@@ -88,7 +88,7 @@ impl Stream {
         taking.or_else(|| self.member()?.lacks())
     }
 
-    /// What has not caught up with its leader since its start, for `/healthz`: this replica, or one of its consumers.
+    /// Names this replica or one of its consumers for `/healthz`, if it has not caught up with its leader since its start.
     pub(crate) fn catching_up(&self) -> Option<String> {
         if self.member().is_some_and(|member| !member.has_caught_up()) {
             return Some("stream catching up".to_owned());

@@ -28,7 +28,7 @@ use super::upgrade::Identity;
 use super::{GREETING_MAX, Peers};
 use crate::unauthenticated::Slot;
 
-/// What is known of the server that has connected.
+/// The server that has connected.
 #[derive(Debug)]
 pub(super) enum Caller {
     /// It has logged in as a route or gateway.

@@ -14,15 +14,17 @@ use super::Conn;
 use super::publish::say_no_responders;
 use super::session::Session;
 use crate::clock;
-use crate::jetstream::leaderless::{self, is_for_stream};
+use crate::jetstream::leaderless::{self, is_for_consumer, is_for_stream};
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 
-/// Longest wait for a leader, nanoseconds. Official clients give up after 5 s.
+/// Longest wait of a publish for a leader, nanoseconds. Official clients give up after 5 s.
 const WAIT_NS: u64 = 3_000_000_000;
+/// The same for pulls and acks, which outlasts an election on slow disks. Go's `Consume` rests for 30 s after a 503.
+const CONSUMER_WAIT_NS: u64 = 20_000_000_000;
 /// Most memory for the deferred messages of one connection, bytes.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Delay between two attempts to route the oldest message.
+/// Delay between two attempts to route the oldest message of a stream.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
@@ -59,42 +61,57 @@ impl Deferred {
         if !self.streams.iter().any(|known| known.group == stream.group) {
             self.streams.push(Arc::clone(&stream));
         }
+        let wait_ns = if is_for_consumer(message.subject) {
+            CONSUMER_WAIT_NS
+        } else {
+            WAIT_NS
+        };
         let message = Message {
             stream,
             subject: message.subject.to_vec(),
             reply: message.reply.map(<[u8]>::to_vec),
             headers_len: message.headers_len,
             body: message.body.to_vec(),
-            until_ns: clock::mono() + WAIT_NS,
+            until_ns: clock::mono() + wait_ns,
         };
         self.bytes += message.size();
         self.messages.push_back(message);
         true
     }
 
-    /// Routes messages up to the first that has to wait longer. Returns whether there is one.
+    /// Routes the messages of each stream up to the first that has to wait longer, and gives up on those whose time is over.
+    /// Returns whether any is left.
     fn retry(&mut self, lane: &mut Lane, conn: &Arc<Conn>, wants_status: bool) -> bool {
-        while let Some(message) = self.messages.front() {
+        let (now, mut waiting_streams) = (clock::mono(), Vec::new());
+        self.messages.retain(|message| {
+            let (is_in_time, is_behind) = (
+                now < message.until_ns,
+                waiting_streams.contains(&message.stream.group),
+            );
+            if is_behind && is_in_time {
+                return true;
+            }
             // Asked first: a leader that appears in between then takes the message at the next attempt.
-            let may_wait =
-                clock::mono() < message.until_ns && leaderless::expects_leader(lane, &message.stream);
-            let is_taken = lane.route(&Routed {
-                subject: &message.subject,
-                reply: message.reply.as_deref(),
-                headers_len: message.headers_len,
-                body: &message.body,
-                from: Some(conn),
-                ..Routed::default()
-            });
+            let may_wait = is_in_time && leaderless::expects_leader(lane, &message.stream);
+            let is_taken = !is_behind
+                && lane.route(&Routed {
+                    subject: &message.subject,
+                    reply: message.reply.as_deref(),
+                    headers_len: message.headers_len,
+                    body: &message.body,
+                    from: Some(conn),
+                    ..Routed::default()
+                });
             if !is_taken && may_wait {
-                break;
+                waiting_streams.push(message.stream.group);
+                return true;
             }
             if let Some(reply) = message.reply.as_deref().filter(|_| !is_taken && wants_status) {
                 say_no_responders(lane, conn, reply, &message.subject);
             }
             self.bytes -= message.size();
-            self.messages.pop_front();
-        }
+            false
+        });
         lane.flush();
         !self.messages.is_empty()
     }

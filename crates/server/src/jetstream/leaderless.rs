@@ -13,6 +13,11 @@ use crate::router::message::Routed;
 const PULL_PREFIX: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 
+/// Whether `subject` is that of a pull request or an ack.
+pub(crate) fn is_for_consumer(subject: &[u8]) -> bool {
+    subject.starts_with(PULL_PREFIX) || subject.starts_with(ACK_PREFIX)
+}
+
 /// Whether `subject` is that of a publish, a pull request or an ack for `stream`.
 pub(crate) fn is_for_stream(stream: &Assigned, subject: &[u8]) -> bool {
     let name = stream.config.name.as_bytes();

@@ -18,6 +18,8 @@ use crate::servers::Cluster;
 const HOME: usize = 0;
 /// Probes need a replica on every server.
 const SERVERS: usize = 3;
+/// Time after which the official clients report a publish without an answer as failed.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The roles that write.
 const WRITERS: [&str; 2] = ["publish", "put"];
 
@@ -70,6 +72,8 @@ async fn measure(
     writers_resume(&probes).await?;
     // Some clients never resume, whatever the server: that is a figure too.
     let _shown_as_stalled = join_all(probes.iter().map(|probe| probe.resumes(&ROLES, since))).await;
+    let timed_out = since + PUBLISH_TIMEOUT;
+    try_join_all(probes.iter().map(|probe| probe.resumes(&WRITERS, timed_out))).await?;
     Ok(probes.iter().map(|probe| probe.figures(since)).collect())
 }
 

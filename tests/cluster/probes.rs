@@ -1,8 +1,8 @@
 //! Runs the pause probes of `tests/clients`: programs that use an unchanged official client with its defaults.
 //!
 //! A probe gets a server's URL, and runs until its standard input closes. It uses the stream, subject and bucket that have
-//! its language's name, and the durable consumers `pull` and `push`. It writes 50 numbers a second to each, and prints
-//! `ROLE NUMBER` for every acknowledgement or delivery, or `ROLE failed REASON`.
+//! its language's name, and the durable consumers `pull` and `push`. It writes 50 numbers a second to each without
+//! waiting for answers, and prints `ROLE NUMBER` for every acknowledgement or delivery, or `ROLE failed REASON`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::{BufRead as _, BufReader};

@@ -10,12 +10,10 @@ const INTERVAL_MS = 20;
 
 async function write(role, send) {
   for (let number = 0; ; number++) {
-    try {
-      await send(`${number}`);
-      console.log(`${role} ${number}`);
-    } catch (error) {
-      console.log(`${role} failed ${error.message}`);
-    }
+    send(`${number}`).then(
+      () => console.log(`${role} ${number}`),
+      (error) => console.log(`${role} failed ${error.message}`),
+    );
     await sleep(INTERVAL_MS);
   }
 }

@@ -30,12 +30,19 @@ async def next_tick() -> None:
 
 
 async def write(role: str, send: Callable[[bytes], Awaitable[object]]) -> None:
-    for number in itertools.count():
+    async def one(number: int) -> None:
         try:
             await send(str(number).encode())
             report(role, number)
         except (nats.errors.Error, asyncio.TimeoutError) as error:
             report(role, f"failed {error!r}")
+
+    # The event loop keeps only weak references to tasks.
+    running: set[asyncio.Task[None]] = set()
+    for number in itertools.count():
+        task = asyncio.create_task(one(number))
+        running.add(task)
+        task.add_done_callback(running.discard)
         await next_tick()
 
 

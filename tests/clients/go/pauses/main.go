@@ -26,14 +26,16 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// write calls send with one number after the other.
+// write calls send with one number after the other. It waits for no answer, so a lost publish does not count as a consumer's pause.
 func write(role string, send func(number []byte) error) {
 	for number := 0; ; number++ {
-		if err := send([]byte(strconv.Itoa(number))); err != nil {
-			fmt.Printf("%s failed %v\n", role, err)
-		} else {
-			fmt.Printf("%s %d\n", role, number)
-		}
+		go func(number int) {
+			if err := send([]byte(strconv.Itoa(number))); err != nil {
+				fmt.Printf("%s failed %v\n", role, err)
+			} else {
+				fmt.Printf("%s %d\n", role, number)
+			}
+		}(number)
 		time.Sleep(interval)
 	}
 }

@@ -65,10 +65,8 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     log::configure(&fresh.logging, presentation.json_log)
         .map_err(|e| format!("error opening log file: {e}"))?;
     let digest = fresh.config_digest.clone();
-    tls.warn();
-    ocsp::peer::protect_all(server, &tls);
+    prepare_tls(server, &tls);
     ocsp::staple::watch(server, watches);
-    server.resolver_tls.store(tls.resolver.clone());
     server.remote_tls.clear();
     if let Some(cluster) = server.cluster.get() {
         route::reload_tls(server, cluster, tls.routes);
@@ -107,6 +105,13 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     tell_everybody(server);
     mqtt::review_retained(server, &before);
     Ok(digest)
+}
+
+/// Logs the warnings of `tls`, starts its OCSP checks of peers, and applies the resolver's block. Precedes its use by listeners.
+pub(crate) fn prepare_tls(server: &Arc<Server>, tls: &Loaded) {
+    tls.warn();
+    ocsp::peer::protect_all(server, tls);
+    server.resolver_tls.store(tls.resolver.clone());
 }
 
 /// Refuses another cluster, port for WebSockets or gateway than the server was started with.

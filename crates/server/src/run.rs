@@ -196,9 +196,7 @@ async fn serve(
 ) -> Result<Ending, String> {
     let mut signals = Signals::new().map_err(|e| e.to_string())?;
     let server = Server::new(settings.options)?;
-    tls.warn();
-    ocsp::peer::protect_all(&server, &tls);
-    server.resolver_tls.store(tls.resolver.clone());
+    reload::prepare_tls(&server, &tls);
     let live = Live::new(server.options.clone())
         .with_tls(Arc::new(tls.clients))
         .with_logins(Arc::new(settings.logins))

@@ -224,22 +224,7 @@ impl Task {
         if added != Err(Surplus::SameName) {
             self.introduce_peer(info);
         }
-        match added {
-            Ok(()) => {}
-            Err(Surplus::Duplicate) => {
-                self.report(Reached::Known(info.server_id.clone()));
-                return Err(silently(CloseReason::DuplicateRoute));
-            }
-            Err(Surplus::Outdated) => return Err(silently(CloseReason::ClientClosed)),
-            Err(Surplus::SameName) => {
-                let name = natterjack_proto::quote::quote(info.server_name.as_bytes());
-                tracing::error!(
-                    "{} - Remote server has a duplicate name: {name}",
-                    self.link.conn.label()
-                );
-                return Err(silently(CloseReason::DuplicateServerName));
-            }
-        }
+        added.map_err(|surplus| self.refuse_surplus(surplus, info))?;
         let id = natterjack_proto::quote::quote(info.server_id.as_bytes());
         tracing::debug!("{} - Registering remote route {id}", self.link.conn.label());
         self.link.deadline = None;
@@ -249,6 +234,25 @@ impl Task {
             self.link.say(encode::PING);
         }
         Ok(())
+    }
+
+    /// The refusal of a route that the cluster does not take.
+    fn refuse_surplus(&mut self, surplus: Surplus, info: &RouteInfo) -> Refused {
+        Refused::silently(match surplus {
+            Surplus::Duplicate => {
+                self.report(Reached::Known(info.server_id.clone()));
+                CloseReason::DuplicateRoute
+            }
+            Surplus::Outdated => CloseReason::ClientClosed,
+            Surplus::SameName => {
+                let name = natterjack_proto::quote::quote(info.server_name.as_bytes());
+                tracing::error!(
+                    "{} - Remote server has a duplicate name: {name}",
+                    self.link.conn.label()
+                );
+                CloseReason::DuplicateServerName
+            }
+        })
     }
 
     /// Slot of the connection in the pool, which the dialling server chooses.

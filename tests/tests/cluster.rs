@@ -15,6 +15,7 @@ mod replicas;
 mod rescue;
 mod restart_health;
 mod restarts;
+mod route_pools;
 #[cfg(target_os = "linux")]
 mod stalled_cluster;
 mod streams_together;

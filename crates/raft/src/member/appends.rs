@@ -422,12 +422,12 @@ mod tests {
     async fn an_acknowledgement_from_before_a_conflict_does_not_count() {
         let ((heard_by, _heard), (replies, given)) = (channel(8), channel(8));
         let mut network = network(heard_by, given, &Arc::default());
-        let mut append = async || {
-            let connection = RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
-            let body = connection.encode(&request(0, 1, 1));
-            connection.append::<TokioRuntime>(body, Way::Quick).boxed()
-        };
-        let (mut heartbeat, mut stale, later) = (append().await, append().await, append().await);
+        let mut connect = async || RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
+        let [mut heartbeat, mut stale, later] =
+            [connect().await, connect().await, connect().await].map(|connection| {
+                let body = connection.encode(&request(0, 1, 1));
+                connection.append::<TokioRuntime>(body, Way::Quick).boxed()
+            });
         assert!((&mut heartbeat).now_or_never().is_none() && (&mut stale).now_or_never().is_none());
         for reply in [Reply::Conflict(true), Reply::Whole(true), Reply::Whole(true)] {
             replies.try_send(reply).unwrap();

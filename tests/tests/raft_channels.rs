@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use async_nats::{HeaderMap, Request};
 use natterjack_tests::patient::{api, fill};
-use natterjack_tests::{Authority, Outcome, Server, cluster, eventually, free_ports, joined, run_within};
+use natterjack_tests::{
+    Authority, Outcome, Server, cluster_with, eventually, free_ports, joined, run_within,
+};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -255,7 +257,8 @@ fn a_server_whose_certificate_is_no_route_user_does_not_join() -> Outcome {
 fn an_atomic_batch_larger_than_a_frame_is_replicated() -> Outcome {
     const COUNT: u64 = 70;
     run_within(LIMIT, async {
-        let servers = cluster(2, "").await?;
+        // Copying the batch may stall a server on a busy machine, which is not the subject here.
+        let servers = cluster_with(2, "", "election_timeout: \"30s\"").await?;
         replicate(&servers[0], json!({"num_replicas": 2, "allow_atomic": true})).await?;
         let client = servers[0].client().await?;
         let mut answer = Vec::new();

@@ -39,6 +39,9 @@ fn guarded(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl Futu
     })
 }
 
+/// Size from which copying or checking data would delay the heartbeats of a busy server, and so runs [`aside`].
+pub(crate) const LONG_BYTES: usize = 8 << 20;
+
 /// Does `work` on this thread and has the runtime go on with another, where `is_long`: whoever else is served here does not
 /// wait for it.
 pub(crate) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {

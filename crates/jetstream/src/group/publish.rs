@@ -23,6 +23,12 @@ pub(super) fn interest_in(
 }
 
 impl StreamGroup {
+    /// Size of the open atomic batches, which the next published message may commit.
+    #[must_use]
+    pub const fn gathered_bytes(&self) -> usize {
+        self.stream.batches.bytes()
+    }
+
     /// Takes a published message. Refusals are answered at once, everything else when it is durable. Returns the
     /// decision; messages of an atomic batch are decided together.
     pub fn publish(&mut self, now: Now, message: &Incoming<'_>, fx: &mut dyn Effects) -> Option<Verdict> {

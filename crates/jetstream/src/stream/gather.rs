@@ -116,6 +116,11 @@ impl Batches {
         Some(open)
     }
 
+    /// Size of all open batches.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Drops all batches.
     pub(crate) fn clear(&mut self) {
         self.open.clear();

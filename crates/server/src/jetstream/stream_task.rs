@@ -42,7 +42,7 @@ use super::stream::Stream;
 use super::wire::Wire;
 use crate::clock;
 use crate::router::message::no_responders;
-use crate::spawn::aside;
+use crate::spawn::{LONG_BYTES, aside};
 
 /// Most messages that consumers deliver in a round.
 const ROUND_MESSAGES: usize = 1024;
@@ -290,7 +290,8 @@ impl StreamTask {
             headers: message.headers(),
             payload: message.payload(),
         };
-        self.group.publish(now, &incoming, &mut self.wire);
+        let is_long = self.group.gathered_bytes() >= LONG_BYTES && !incoming.headers.is_empty();
+        aside(is_long, || self.group.publish(now, &incoming, &mut self.wire));
     }
 
     /// Stores a page of messages from an origin.

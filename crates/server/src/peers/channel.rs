@@ -15,6 +15,7 @@ use super::frames::{Frame, Hello, Item};
 use super::pieces::Assembly;
 use super::session::Session;
 use super::{BEAT, Peers};
+use crate::spawn::{LONG_BYTES, aside};
 
 /// Silence after which a control channel is closed, unless the election timeout is longer.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -87,7 +88,8 @@ impl Channel {
                 frame = self.frames.message() => {
                     received_at = Instant::now();
                     let Ok(Some(frame)) = frame else { return };
-                    if let Err(error) = self.receive(frame) {
+                    let bytes = self.pieces.bytes() + frame.item.as_ref().map_or(0, Item::body_len);
+                    if let Err(error) = aside(bytes >= LONG_BYTES, || self.receive(frame)) {
                         return tracing::warn!("Closing a raft channel: {error}");
                     }
                 }

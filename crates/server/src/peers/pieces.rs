@@ -21,6 +21,11 @@ pub(super) fn split_off(frame: &mut Frame) -> Option<Frame> {
 pub(super) struct Assembly(BytesMut);
 
 impl Assembly {
+    /// Size of the pieces so far.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
     /// Takes a received item, and returns it with its complete body unless it is a piece.
     ///
     /// # Errors

@@ -15,7 +15,7 @@ use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::reach::{self, GroupNetwork, Registered};
 use crate::jetstream::{services, upstream};
-use crate::spawn::aside;
+use crate::spawn::{LONG_BYTES, aside};
 
 /// Error while most disks are full, in the words of a single server.
 const FULL: &str = "no space left on device";
@@ -151,7 +151,14 @@ impl StreamTask {
         if is_own {
             self.stream.has_told.store(true, Ordering::Release);
         }
-        let is_long = is_own && self.group.is_next_long();
+        let is_large = match what {
+            Some(What::Own(_, body) | What::Body(body)) => match body {
+                EntryBody::Messages(batch) => batch.body.len() >= LONG_BYTES,
+                EntryBody::Command(bytes) => bytes.len() >= LONG_BYTES,
+            },
+            _ => false,
+        };
+        let is_long = is_large || (is_own && self.group.is_next_long());
         let (group, wire, now) = (&mut self.group, &mut self.wire, clock::now());
         let told = aside(is_long, || {
             part.replica.on_event(group, event, &part.member, now, wire)

@@ -55,7 +55,7 @@ pub const MUTANTS: &[Mutant] = &[
     noticed("leads-by-term", 50, "a member leads when anybody's term begins"),
     noticed(
         "mark-ahead",
-        300,
+        450,
         "a checkpoint claims entries that are not applied",
     ),
     noticed("conflict-unheard", 50, "a leader takes a conflict for success"),
@@ -69,10 +69,10 @@ pub const MUTANTS: &[Mutant] = &[
         100,
         "a replica that took its state over forgets message ids",
     ),
-    noticed("damage-uncounted", 150, "damaged messages leave with 0 bytes"),
+    noticed("damage-uncounted", 300, "damaged messages leave with 0 bytes"),
     noticed(
         "lost-ids-kept",
-        100,
+        350,
         "a leader that lost a message still calls it a duplicate",
     ),
     noticed("ids-unnoted", 50, "followers note no message ids"),

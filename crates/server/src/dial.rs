@@ -79,7 +79,7 @@ pub(crate) fn is_name(host: &str) -> bool {
 /// their certificates may have that address or a configured host name, so failed handshakes rotate through these.
 #[derive(Debug, Default)]
 pub(crate) struct TlsNames {
-    /// Failed handshakes by IP address and port.
+    /// Number of failed TLS handshakes by IP address and port, which selects the next name to try.
     failures: Mutex<HashMap<(String, u16), usize>>,
 }
 

@@ -91,7 +91,7 @@ impl Deferred {
             if is_behind && is_in_time {
                 return true;
             }
-            // Asked first: a leader that appears in between then takes the message at the next attempt.
+            // Checked before routing, so that a leader elected between the two steps gets the retry instead of causing a 503.
             let may_wait = is_in_time && leaderless::expects_leader(lane, &message.stream);
             let is_taken = !is_behind
                 && lane.route(&Routed {

@@ -211,7 +211,7 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
     stream.is_subscribed_as_leader.store(leads, Ordering::Release);
 }
 
-/// Has other servers send no more publishes, pulls and acks here, until the next [`listen`]. Direct gets go on.
+/// Withdraws route interest in publishes, pulls and acks until the next [`listen`]. Direct gets are not affected.
 pub(super) fn withdraw(stream: &Stream, account: &Account) {
     for sub in stream.subs.lock().iter().filter(|sub| sub.queue.is_none()) {
         account.withdraw(sub);

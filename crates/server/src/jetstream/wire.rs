@@ -44,7 +44,7 @@ impl Wire {
         }
     }
 
-    /// Another one in the same account, for another task.
+    /// Creates a second `Wire` for the same account, for use by another task.
     pub(super) fn sibling(&self) -> Self {
         Self::new(&self.host, &self.lane.account)
     }

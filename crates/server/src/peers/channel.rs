@@ -23,7 +23,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const WITHOUT_ROUTE_MAX: Duration = Duration::from_secs(10);
 /// Memory for the calls of one channel that are being answered; a larger call needs all of it.
 const CALLS_KIB: usize = 160 << 10;
-/// The least that a call counts for.
+/// Minimum charge of a call against [`CALLS_KIB`], which bounds the number of small calls.
 const CALL_KIB_MIN: usize = 16;
 
 /// A channel on which both servers have identified themselves. It carries this server's calls until it is dropped.

@@ -114,7 +114,7 @@ fn with_paths<T: Default>(
         .unwrap_or_default()
 }
 
-/// Spares elections the wait for the heartbeats of `peer`, unless it still has a control channel.
+/// Marks `peer` offline without waiting for missed heartbeats, unless it still has a control channel.
 fn note_stopped(peers: &Peers, peer: ServerId) {
     if !peers.is_connected(peer, Way::Quick) {
         peers.directory.lock().refuses(peer);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! This server dials such a connection only to a server that announced it on a route or gateway. It accepts one only from a server
-//! that it is connected to in this way, which shows who it is by the random number of its run. So the entrance is closed whenever no
+//! that it is connected to in this way, identified by its random incarnation number. So the entrance is closed whenever no
 //! server of that version is running.
 
 use std::io;

@@ -8,7 +8,7 @@ use natterjack_raft::member::{ServerId, Way};
 use super::frames::Hello;
 use super::session::{Role, Session};
 
-/// The channels to one run of a server: at most one for each way and role.
+/// The channels to one incarnation of a server: at most one for each way and role.
 struct Open {
     hello: Hello,
     sessions: Vec<(Way, Arc<Session>)>,
@@ -19,7 +19,7 @@ struct Open {
 pub(super) struct Sessions(HashMap<ServerId, Open>);
 
 impl Sessions {
-    /// Adds a channel to `peer`. It ends the one that it replaces, and all those of an earlier run of that server.
+    /// Adds a channel to `peer`. It ends the one that it replaces, and all those from before that server restarted.
     pub(super) fn insert(&mut self, peer: ServerId, hello: &Hello, way: Way, session: &Arc<Session>) {
         let open = self.0.entry(peer).or_insert_with(|| Open {
             hello: hello.clone(),

@@ -56,11 +56,11 @@ impl ApiTask {
         (is_electing && lacks_leader(replica.stream.replicas())).then_some(Electing::Stream)
     }
 
-    /// Keeps a request that this server does not answer now, if it may after an election.
+    /// Queues a request while its group has no leader, in case this server wins the election.
     pub(super) fn defer(&mut self, meta: &MetaGroup, request: &Request, call: &ApiCall<'_>) {
         let fits = self.deferred.len() < REQUESTS_MAX && request.body.len() <= BODY_BYTES_MAX;
         if fits && self.electing(meta, call).is_some() {
-            // Without its claim, so that requests about other streams are not slowed down.
+            // Releases its share of the API queue, so that requests about other streams are not slowed down.
             let request = Request {
                 claim: None,
                 ..request.clone()

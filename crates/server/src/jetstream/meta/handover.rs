@@ -82,7 +82,7 @@ pub(crate) enum HandoverRequest {
     Recall,
 }
 
-/// Waits until `is_done`, for at most [`STEP_TIMEOUT`].
+/// Polls `is_done` for at most [`STEP_TIMEOUT`]. Returns `false` on timeout.
 async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) -> bool {
     let polling = async {
         while !is_done().await {
@@ -199,7 +199,7 @@ impl MetaGroup {
         }
     }
 
-    /// Has `next` report the deliveries of the consumers that it serves: once elected, it continues from the log.
+    /// Asks the successor `next` to log the deliveries of the consumers that it serves: once elected, it restores them from the log.
     async fn drain_successor(&self, stream: &Stream, next: ServerId) {
         let Some(group) = self.held.group_of(stream) else {
             return;
@@ -257,7 +257,7 @@ impl MetaGroup {
         }
     }
 
-    /// Has the leader of `stream` take back the consumers that this follower serves.
+    /// Asks the leader of `stream` to take back the consumers that this follower serves.
     pub(super) async fn return_consumers(&self, group: u64, stream: &Stream) {
         if stream.ask(|task| task.group.serves_as_follower()).await == Some(true)
             && let Some(leader) = stream.replicas().leader

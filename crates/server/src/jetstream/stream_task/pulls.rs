@@ -161,7 +161,7 @@ impl StreamTask {
         }
     }
 
-    /// Has requests end at once from now on, since this server will not be there to see an offer through.
+    /// Ends later pulls with a status instead of offering them to a successor, because this server is stopping.
     pub(super) fn stop_offering_pulls(&mut self) {
         self.offer_pulls();
         self.wire.moved_pulls = None;

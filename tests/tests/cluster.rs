@@ -7,6 +7,7 @@ mod consumer_groups;
 mod consumer_leaders;
 mod copies;
 mod failover;
+mod leader_changes;
 mod offline_consumers;
 mod outages;
 mod raft_channels;

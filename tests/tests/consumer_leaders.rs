@@ -685,7 +685,11 @@ fn the_successor_of_a_killed_leader_ends_its_pulls() -> Outcome {
         next_message(&mut inbox).await?;
         next_message(&mut inbox).await?;
         servers[first].kill().await?;
-        let ended = next_message(&mut inbox).await?;
+        let mut ended = next_message(&mut inbox).await?;
+        if ended.description.as_deref() == Some("Request Timeout") {
+            // The client's server sends this at the kill, if the pull is still recent then.
+            ended = next_message(&mut inbox).await?;
+        }
         assert_eq!(ended.description.as_deref(), Some("Leadership Change"));
         let again = next_message(&mut inbox).await?;
         assert_eq!(again.description.as_deref(), Some("Request Timeout"));

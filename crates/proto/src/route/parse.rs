@@ -46,6 +46,12 @@ pub struct Forwarded<'a> {
 pub struct Queues<'a>(&'a [u8]);
 
 impl<'a> Queues<'a> {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(names: &'a [u8]) -> Self {
+        Self(names)
+    }
+
     /// The names.
     pub fn iter(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.0.split(|b| is_blank(*b)).filter(|name| !name.is_empty())

@@ -18,8 +18,10 @@ use parking_lot::{Mutex, RwLock};
 use crate::callout::Inbox;
 use crate::clock;
 use crate::gateway;
+use crate::jetstream::leaderless::marked_stream;
 use crate::leaf::interest::Leafs;
 use crate::route::interest::Interest;
+use crate::router::deferred::Deferrals;
 use crate::router::lane::Count;
 use crate::router::sub::{Sub, SubRef};
 use answers::Answers;
@@ -95,6 +97,8 @@ pub(crate) struct Account {
     pub(crate) askers: gateway::replies::Replies,
     /// Its connections to leaf nodes and hubs.
     pub(crate) leafs: Leafs,
+    /// Messages that wait for the next leader of their stream.
+    pub(crate) deferrals: Deferrals,
     /// Subject mappings.
     mappings: ArcSwap<Vec<Mapping>>,
     /// Whether there are mappings, checked for each message.
@@ -153,6 +157,7 @@ impl Account {
             gateways: OnceLock::new(),
             askers: gateway::replies::Replies::default(),
             leafs: Leafs::default(),
+            deferrals: Deferrals::default(),
             mappings: ArcSwap::default(),
             mapped: AtomicBool::new(false),
             tag: ArcSwapOption::empty(),
@@ -235,6 +240,7 @@ impl Account {
             }
             self.leafs.joined(sub);
             self.imports.joined(self, sub);
+            self.deferrals.joined(sub);
             self.notify(&sub.subject);
         }
         added
@@ -243,6 +249,7 @@ impl Account {
     /// Removes a subscription.
     pub(crate) fn unsubscribe(&self, sub: &Arc<Sub>) {
         sub.closed.store(true, Ordering::Relaxed);
+        self.deferrals.leaving(sub);
         if self.sublist.write().remove(&SubRef(Arc::clone(sub))) {
             self.left(sub);
         }
@@ -250,6 +257,11 @@ impl Account {
 
     /// Tells routes to send nothing more for `sub`. Until it is removed, it still takes what is on its way.
     pub(crate) fn withdraw(&self, sub: &Sub) {
+        self.leave_routes(sub);
+        self.deferrals.leaving(sub);
+    }
+
+    fn leave_routes(&self, sub: &Sub) {
         if let Some(interest) = self.interest.get()
             && !sub.withdrawn.swap(true, Ordering::Relaxed)
         {
@@ -257,13 +269,27 @@ impl Account {
         }
     }
 
-    /// Notifies other servers and watchers that `sub` has ended.
-    fn left(&self, sub: &Sub) {
-        self.withdraw(sub);
-        if let Some(gateways) = self.gateways.get() {
+    /// Tells leaf nodes and gateways that `sub` has ended.
+    pub(crate) fn end_announcement(&self, sub: &Sub) {
+        if let Some(gateways) = self.gateways.get().filter(|_| marked_stream(sub).is_none()) {
             gateways.left(sub);
         }
-        self.leafs.left(sub);
+        self.leafs.left(sub, |_| true);
+    }
+
+    /// Notifies other servers and watchers that `sub` has ended.
+    fn left(&self, sub: &Arc<Sub>) {
+        self.leave_routes(sub);
+        // Other clusters learn of a leader change at once, since the next leader may be in any of them.
+        if let Some(gateways) = self.gateways.get().filter(|_| marked_stream(sub).is_some()) {
+            gateways.left(sub);
+        }
+        if self.deferrals.keeps_announced(sub) {
+            // A hub's messages cannot wait here: they never go on by a route.
+            self.leafs.left(sub, |leaf| leaf.is_spoke);
+        } else {
+            self.end_announcement(sub);
+        }
         self.imports.left(sub);
         self.notify(&sub.subject);
     }
@@ -273,6 +299,7 @@ impl Account {
         let refs: Vec<SubRef> = subs.iter().map(|s| SubRef(Arc::clone(s))).collect();
         for sub in subs {
             sub.closed.store(true, Ordering::Relaxed);
+            self.deferrals.leaving(sub);
         }
         self.sublist.write().remove_batch(&refs);
         for sub in subs {

@@ -153,6 +153,9 @@ impl Session {
         self.parser.headers = headers;
         self.conn.headers.store(headers, Ordering::Relaxed);
         self.conn.echo.store(self.connect.echo, Ordering::Relaxed);
+        self.conn
+            .no_responders
+            .store(self.connect.no_responders, Ordering::Relaxed);
         if self.connect.no_responders && !headers {
             self.end(
                 Some(&ServerError::NoRespondersRequiresHeaders),

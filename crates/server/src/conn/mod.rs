@@ -6,7 +6,6 @@ pub(crate) mod close;
 mod connect;
 #[cfg(test)]
 mod counts;
-mod deferred;
 mod departure;
 pub(crate) mod greeting;
 pub(crate) mod guest;
@@ -43,6 +42,7 @@ use parking_lot::Mutex;
 pub(crate) use close::CloseReason;
 pub(crate) use connect::named_by;
 use io::Io;
+pub(crate) use publish::say_no_responders;
 pub(crate) use task::serve;
 use write::{Flushed, Outbound, Parts, Queued};
 
@@ -157,6 +157,7 @@ pub(crate) struct Conn {
     /// Identity at the end of its lines in the log: empty until its login.
     identity: Mutex<String>,
     echo: AtomicBool,
+    no_responders: AtomicBool,
     headers: AtomicBool,
     answers: AtomicBool,
     closed: AtomicBool,
@@ -213,6 +214,7 @@ impl Conn {
             }),
             identity: Mutex::default(),
             echo: AtomicBool::new(true),
+            no_responders: AtomicBool::new(false),
             headers: AtomicBool::new(false),
             answers: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -331,6 +333,11 @@ impl Conn {
     /// Whether it hears its own messages.
     pub(crate) fn echo(&self) -> bool {
         self.echo.load(Ordering::Relaxed)
+    }
+
+    /// Whether it wants a 503 for a request that nobody takes.
+    pub(crate) fn wants_no_responders(&self) -> bool {
+        self.no_responders.load(Ordering::Relaxed)
     }
 
     /// Whether it understands headers.

@@ -55,10 +55,7 @@ impl Session {
         if self.lane.account.answers.are_timed_elsewhere(message.subject) {
             self.lane.name_responder(message.subject, &conn);
         }
-        let may_defer = self.lane.trace.is_none();
-        let taken = (may_defer && self.defer_behind_others(&message))
-            || self.lane.route(&message)
-            || (may_defer && self.defer(&message));
+        let taken = self.lane.route(&message);
         let trace = self.lane.trace.take();
         if !taken
             && self.connect.no_responders
@@ -105,7 +102,7 @@ impl Session {
 }
 
 /// Tells the publisher that there are no responders, by its own subscription only.
-pub(super) fn say_no_responders(lane: &mut Lane, publisher: &Arc<Conn>, reply: &[u8], subject: &[u8]) {
+pub(crate) fn say_no_responders(lane: &mut Lane, publisher: &Arc<Conn>, reply: &[u8], subject: &[u8]) {
     let block = no_responders(subject);
     let found = lane.matches(reply);
     let own = found

@@ -30,8 +30,6 @@ pub(super) struct Session {
     pub(super) server: Arc<Server>,
     pub(super) conn: Arc<Conn>,
     pub(super) lane: Lane,
-    /// Messages that wait for the leader of their stream.
-    pub(super) deferred: Option<Arc<parking_lot::Mutex<super::deferred::Deferred>>>,
     pub(super) parser: ClientParser,
     pub(super) connect: Connect,
     /// Whether a CONNECT was accepted.
@@ -72,7 +70,6 @@ impl Session {
         Self {
             server: Arc::clone(server),
             conn: Arc::clone(conn),
-            deferred: None,
             lane,
             parser: ClientParser {
                 max_control_line: limits.max_control_line_bytes,

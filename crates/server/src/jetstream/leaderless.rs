@@ -1,68 +1,139 @@
-//! Recognises messages that nobody took only because their stream is between two leaders.
+//! Tells the router whether a stream is between two leaders, and which subjects are the stream's.
+//!
+//! Only the leader subscribes to the pulls of all consumers, `$JS.API.CONSUMER.MSG.NEXT.<stream>.*`. That subscription is its
+//! marker: it is made after the leader's others and ends before them, so a server that sees it sees them all.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use natterjack_jetstream::meta::Assigned;
-use natterjack_jsapi::ack::AckSubject;
+use natterjack_jetstream::meta::{Assigned, Registry};
+use natterjack_subject::sublist::MatchSet;
 use natterjack_subject::{is_subset, tokens};
 
+use crate::account::Account;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
+use crate::router::sub::{Sub, SubRef, Target};
 
 const PULL_PREFIX: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
+/// Tokens after the prefix of a short ack subject. The long form has domain and account before them.
+const ACK_TOKENS: usize = 7;
 
-/// Whether `subject` is that of a pull request or an ack.
-pub(crate) fn is_for_consumer(subject: &[u8]) -> bool {
-    subject.starts_with(PULL_PREFIX) || subject.starts_with(ACK_PREFIX)
+/// Subject of pull requests.
+pub(super) fn pull_subject(stream: &str, consumer: &[u8]) -> Vec<u8> {
+    [PULL_PREFIX, stream.as_bytes(), b".", consumer].concat()
 }
 
-/// Whether `subject` is that of a publish, a pull request or an ack for `stream`.
-pub(crate) fn is_for_stream(stream: &Assigned, subject: &[u8]) -> bool {
-    let name = stream.config.name.as_bytes();
-    if let Some(rest) = subject.strip_prefix(PULL_PREFIX) {
-        return tokens(rest).count() == 2 && tokens(rest).next() == Some(name);
-    }
-    if subject.starts_with(ACK_PREFIX) {
-        return AckSubject::parse(subject).is_some_and(|ack| ack.stream == name);
-    }
-    let mut filters = stream.config.subjects.iter();
-    filters.any(|filter| is_subset(subject, filter.as_bytes()))
+/// The stream in the subject of a pull request.
+#[inline]
+pub(crate) fn pulled_stream(subject: &[u8]) -> Option<&[u8]> {
+    let rest = subject.strip_prefix(PULL_PREFIX)?;
+    tokens(rest).next().filter(|_| tokens(rest).count() == 2)
 }
 
-/// The stream whose next leader would take `message`, if one is expected. Of messages without a reply subject only acks
-/// count, so that plain publishes without subscribers stay cheap.
+/// The stream in the subject of a pull request or an ack.
+pub(crate) fn consumer_stream(subject: &[u8]) -> Option<&[u8]> {
+    let Some(rest) = subject.strip_prefix(ACK_PREFIX) else {
+        return pulled_stream(subject);
+    };
+    match tokens(rest).count() {
+        ACK_TOKENS => tokens(rest).next(),
+        count if count >= ACK_TOKENS + 2 => tokens(rest).nth(2),
+        _ => None,
+    }
+}
+
+/// Whether `sub` may belong to a stream of this cluster or super-cluster.
+pub(crate) fn may_be_stream(sub: &Sub) -> bool {
+    sub.queue.is_none()
+        && match &sub.target {
+            Target::Route(remote) => remote.origin.is_none(),
+            target => matches!(target, Target::Service(_) | Target::Gateway(_)),
+        }
+}
+
+/// The stream whose leader `sub` is the marker of.
+pub(crate) fn marked_stream(sub: &Sub) -> Option<&[u8]> {
+    pulled_stream(&sub.subject).filter(|_| sub.subject.ends_with(b".*") && may_be_stream(sub))
+}
+
+/// Whether this server sees a leader of `stream` that is not handing over.
+pub(crate) fn has_leader(account: &Account, stream: &Assigned) -> bool {
+    let (name, mut found) = (&stream.config.name, MatchSet::default());
+    let subject = pull_subject(name, b"_");
+    account.sublist.read().match_into(&subject, &mut found);
+    found.plain.iter().any(|SubRef(sub)| {
+        let has_ended = sub.closed.load(Ordering::Relaxed) || sub.withdrawn.load(Ordering::Relaxed);
+        !has_ended && marked_stream(sub) == Some(name.as_bytes())
+    })
+}
+
+fn has_successors(registry: &Registry, stream: &Assigned) -> bool {
+    stream.members.len() > 1 || registry.origin(stream.group).is_some()
+}
+
+/// The stream `name`, if another server can succeed its leader.
+pub(crate) fn replicated_stream(lane: &Lane, name: &[u8]) -> Option<Arc<Assigned>> {
+    let name = std::str::from_utf8(name).ok()?;
+    lane.server.jetstream()?.group()?.read(|registry| {
+        let stream = registry.stream(&lane.account.name, name)?;
+        has_successors(registry, stream).then(|| Arc::clone(stream))
+    })
+}
+
+/// The stream that should have taken `message`, if it can have a leader. Publishes without a reply subject do not count, so
+/// that those without subscribers stay cheap.
 pub(crate) fn awaited_stream(lane: &Lane, message: &Routed<'_>) -> Option<Arc<Assigned>> {
-    if message.reply.is_none() && !message.subject.starts_with(ACK_PREFIX) {
-        return None;
-    }
-    let jetstream = lane.server.jetstream()?;
-    let stream = jetstream.group()?.read(|registry| {
-        let mut streams = registry.of_account(&lane.account.name);
-        streams
-            .find(|stream| is_for_stream(stream, message.subject))
-            .cloned()
-    })?;
+    let stream = if let Some(name) = consumer_stream(message.subject) {
+        replicated_stream(lane, name)?
+    } else {
+        message.reply?;
+        let matches = |filter: &String| is_subset(message.subject, filter.as_bytes());
+        lane.server.jetstream()?.group()?.read(|registry| {
+            let mut streams = registry.of_account(&lane.account.name);
+            streams.find(|s| s.config.subjects.iter().any(matches)).cloned()
+        })?
+    };
     expects_leader(lane, &stream).then_some(stream)
 }
 
-/// Whether `stream` exists, has a quorum online, and is not served from here.
+/// Whether `stream` still exists, is replicated, and has a quorum online.
 pub(crate) fn expects_leader(lane: &Lane, stream: &Assigned) -> bool {
     let expects = || {
         let jetstream = lane.server.jetstream()?;
         jetstream.account(&stream.account).filter(|a| a.is_enabled())?;
         let meta = jetstream.group()?;
-        let (stream, is_moving) = meta.read(|registry| {
-            let is_moving = registry.origin(stream.group).is_some();
-            Some((Arc::clone(registry.group(stream.group)?), is_moving))
+        let stream = meta.read(|registry| {
+            let stream = registry.group(stream.group)?;
+            has_successors(registry, stream).then(|| Arc::clone(stream))
         })?;
-        let is_served_here = meta.held.get(stream.group).is_some_and(|replica| {
-            replica.leads() && replica.stream.is_subscribed_as_leader.load(Ordering::Acquire)
-        });
-        let online = meta.peers.there().intersection(&stream.members).count();
-        let has_successors = stream.members.len() > 1 || is_moving;
-        Some(has_successors && !is_served_here && online * 2 > stream.members.len())
+        let online = stream.members.iter().filter(|id| meta.peers.is_online(**id));
+        Some(online.count() * 2 > stream.members.len())
     };
     expects().unwrap_or(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pulls_and_both_forms_of_acks_name_their_stream() {
+        for (subject, stream) in [
+            ("$JS.API.CONSUMER.MSG.NEXT.S.c", Some("S")),
+            ("$JS.ACK.S.c.1.2.3.4.5", Some("S")),
+            ("$JS.ACK.hub.account.S.c.1.2.3.4.5", Some("S")),
+            ("$JS.ACK._.account.S.*.*.*.*.*.*.>", Some("S")),
+            ("$JS.API.CONSUMER.MSG.NEXT.S", None),
+            ("$JS.ACK.S.>", None),
+            ("orders.S", None),
+        ] {
+            assert_eq!(
+                consumer_stream(subject.as_bytes()),
+                stream.map(str::as_bytes),
+                "{subject}"
+            );
+        }
+    }
 }

@@ -67,6 +67,7 @@ use stream_task::{Log, StreamTask};
 
 use crate::account::Account;
 use crate::clock;
+use crate::router::deferred::Deferrals;
 use crate::router::sub::Sub;
 use crate::spawn::vital;
 
@@ -220,6 +221,9 @@ impl JetStream {
 
     fn bring_up(self: &Arc<Self>, account: Arc<Account>, limits: Option<Allowances>) -> Arc<JsAccount> {
         let name = Arc::clone(&account.name);
+        if self.is_clustered() {
+            Deferrals::enable(&Arc::clone(&self.host).lane(&account));
+        }
         let js = Arc::new(JsAccount::new(self, account, limits));
         self.accounts.lock().insert(name, Arc::clone(&js));
         js

@@ -10,6 +10,7 @@ use natterjack_jsapi::subjects::API_PREFIX;
 use natterjack_subject::sublist::MatchSet;
 
 use super::inbox::{BufferedMessage, Inbox, Item, weight};
+use super::leaderless::{marked_stream, pull_subject};
 use super::stream::Stream;
 use super::stream_task::StreamTask;
 use super::traced;
@@ -182,9 +183,6 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
     let mut subs = stream.subs.lock();
     let is_draining = stream.is_draining.load(Ordering::Acquire);
     let leads = stream.serves() && !is_draining;
-    if !leads {
-        stream.is_subscribed_as_leader.store(false, Ordering::Release);
-    }
     let withdrawn: Vec<_> = subs
         .extract_if(.., |sub| sub.withdrawn.load(Ordering::Relaxed))
         .collect();
@@ -196,7 +194,7 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
     } else if (is_draining && stream.serves()) || stream.consumers.read().is_empty() {
         Vec::new()
     } else {
-        of_consumers(stream)
+        of_follower(stream)
     };
     let config = stream.config();
     if config.allow_direct && (stream.serves() || !stream.lags.load(Ordering::Relaxed)) {
@@ -208,7 +206,6 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
         wanted.extend(direct(stream, &mirror.name, true));
     }
     replace(&mut subs, wanted, account);
-    stream.is_subscribed_as_leader.store(leads, Ordering::Release);
 }
 
 /// Withdraws route interest in publishes, pulls and acks until the next [`listen`]. Direct gets are not affected.
@@ -227,10 +224,30 @@ fn of_leader(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
             Arc::new(Ingest(Arc::clone(stream))),
         ));
     }
+    // The marker comes last.
+    wanted.push(pulls(stream, b"*"));
     wanted
 }
 
-/// Subscriptions of every server that serves consumers.
+/// Subscriptions of a follower that serves consumers. It takes pulls by name, since the wildcard marks the leader.
+fn of_follower(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
+    let mut wanted = of_consumers(stream);
+    wanted.extend(stream.consumers.read().keys().map(|name| pulls(stream, name)));
+    wanted
+}
+
+/// Subscription to the pull requests for `consumer`.
+fn pulls(stream: &Arc<Stream>, consumer: &[u8]) -> Arc<Sub> {
+    let service = ForConsumer {
+        stream: Arc::clone(stream),
+        token: 6,
+        acks: false,
+        item: Item::Pull,
+    };
+    Sub::service(&pull_subject(&stream.name, consumer), Arc::new(service))
+}
+
+/// Subscriptions to acks and flow control, of every server that serves consumers.
 fn of_consumers(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
     let (name, long_form) = (&stream.name, &stream.long_form);
     let of_consumer = |subject: String, token: usize, acks: bool, item: fn(BufferedMessage) -> Item| {
@@ -245,12 +262,6 @@ fn of_consumers(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
     let ack = |subject: String, token: usize| of_consumer(subject, token, true, Item::Ack);
     let flow = |subject: String, token: usize| of_consumer(subject, token, false, Item::Flow);
     vec![
-        of_consumer(
-            format!("$JS.API.CONSUMER.MSG.NEXT.{name}.*"),
-            6,
-            false,
-            Item::Pull,
-        ),
         ack(format!("$JS.ACK.{name}.*.*.*.*.*.*"), 3),
         ack(format!("$JS.ACK.{long_form}.{name}.*.*.*.*.*.*"), 5),
         ack(format!("$JS.ACK.{long_form}.{name}.*.*.*.*.*.*.>"), 5),
@@ -288,6 +299,8 @@ fn replace(subs: &mut Vec<Arc<Sub>>, wanted: Vec<Arc<Sub>>, account: &Account) {
         }
     }
     subs.extend(stay.iter().cloned());
+    // The marker has to end first.
+    subs.sort_by_key(|sub| marked_stream(sub).is_none());
     account.unsubscribe_all(&go);
 }
 

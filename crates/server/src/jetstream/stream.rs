@@ -93,8 +93,6 @@ pub(crate) struct Stream {
     pub(super) handover: tokio::sync::Mutex<()>,
     /// Whether this leader takes no more messages, because it is about to hand over.
     pub(super) is_draining: AtomicBool,
-    /// Whether the leader's subscriptions are in place here.
-    pub(super) is_subscribed_as_leader: AtomicBool,
     /// Whether its task wants the pulls and acks for consumers of other servers, because some are moving.
     pub(super) has_moving_consumers: AtomicBool,
     /// Number of consumers whose waiting pulls are being offered to a successor.
@@ -139,7 +137,6 @@ impl Stream {
             leads: AtomicU64::new(0),
             handover: tokio::sync::Mutex::default(),
             is_draining: AtomicBool::new(false),
-            is_subscribed_as_leader: AtomicBool::new(false),
             has_moving_consumers: AtomicBool::new(false),
             pull_offers: AtomicUsize::new(0),
         }

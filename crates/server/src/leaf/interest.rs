@@ -165,10 +165,12 @@ impl Leafs {
         }
     }
 
-    /// Withdraws a subscription that ended.
-    pub(crate) fn left(&self, sub: &Sub) {
+    /// Withdraws a subscription that ended, from the connections that `is_concerned` selects.
+    pub(crate) fn left(&self, sub: &Sub, is_concerned: impl Fn(&Leaf) -> bool) {
         if self.any() {
-            self.told.lock().iter_mut().for_each(|told| told.leave(sub));
+            let mut all = self.told.lock();
+            let concerned = all.iter_mut().filter(|told| is_concerned(&told.leaf));
+            concerned.for_each(|told| told.leave(sub));
         }
     }
 

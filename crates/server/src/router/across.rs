@@ -85,6 +85,40 @@ impl ImportPath<'_> {
     }
 }
 
+/// The [`ImportPath`] of a deferred message, without the imports that it has passed. A circle is detected on its next round.
+#[derive(Debug)]
+pub(super) struct OwnedImportPath {
+    asker: Option<ClientInfo>,
+    headers_len: usize,
+    body: Box<[u8]>,
+}
+
+impl OwnedImportPath {
+    pub(super) fn new(path: &ImportPath<'_>) -> Self {
+        Self {
+            asker: path.asker.cloned(),
+            headers_len: path.headers_len,
+            body: path.body.into(),
+        }
+    }
+
+    /// Its memory, bytes.
+    pub(super) fn size(&self) -> usize {
+        size_of::<Self>() + self.body.len()
+    }
+
+    pub(super) fn path(&self) -> ImportPath<'_> {
+        ImportPath {
+            service: None,
+            asker: self.asker.as_ref(),
+            before: None,
+            headers_len: self.headers_len,
+            body: &self.body,
+            shared: None,
+        }
+    }
+}
+
 /// The subject that a message is routed on in the importing account, with the message's encoded forms.
 #[derive(Debug)]
 pub(super) struct Renamed {

@@ -150,6 +150,11 @@ impl Lane {
         found
     }
 
+    /// Whether subscriptions have changed since the last [`Self::matches`].
+    pub(super) fn has_stale_matches(&self) -> bool {
+        self.account.generation.load(Ordering::Acquire) != self.cached_generation
+    }
+
     /// Returns whether `subject` was used recently, and records its use.
     fn came_lately(&mut self, subject: &[u8]) -> bool {
         let hash = self.cache.hasher().hash_one(subject);

@@ -1,6 +1,7 @@
 //! Routes a message to all its subscribers, in the publisher's task and without waiting.
 
 pub(crate) mod across;
+pub(crate) mod deferred;
 mod far;
 pub(crate) mod lane;
 pub(crate) mod latency;
@@ -136,6 +137,15 @@ impl Lane {
 
     /// Routes `message` to subscribers of `to`; with `group` only to one member of that queue group.
     pub(crate) fn route_to(&mut self, to: &[u8], group: Option<&[u8]>, message: &Routed<'_>) -> bool {
+        // Deliveries of consumers, traced messages and those that a route has brought to their last server never wait.
+        if self.account.deferrals.is_enabled()
+            && message.is_for_routes()
+            && group.is_none()
+            && self.trace.is_none()
+            && *message.subject == *to
+        {
+            return self.route_or_defer(message);
+        }
         let found = self.matches(to);
         self.hand_out(to, &found, group, message)
     }

@@ -1,0 +1,111 @@
+//! Measures round trips with the servers' heartbeats, and decides whether this server's own link is the slow one. Timeouts adapt
+//! to slow links, so a leader behind a congested one would otherwise stay and slow down all its clients. Time is an argument.
+
+use std::time::Duration;
+
+use super::frames::Beat;
+
+/// Shortest round trip at which a link counts as slow.
+const SLOW: Duration = Duration::from_millis(500);
+/// How many times faster other servers have to reach each other.
+const FACTOR: u32 = 4;
+/// Time for which both have to hold, so that a stall moves no leader.
+const SUSTAINED: Duration = Duration::from_secs(3);
+
+/// A time for a heartbeat, where 0 means that there is none.
+pub(super) fn to_wire(time: Option<Duration>) -> u64 {
+    time.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1))
+}
+
+pub(super) fn from_wire(ms: u64) -> Option<Duration> {
+    (ms > 0).then(|| Duration::from_millis(ms))
+}
+
+/// The last heartbeat of one channel: when it was sent by the sender's clock, and when it arrived by this server's.
+#[derive(Debug, Default)]
+pub(super) struct Echo(Option<(Duration, Duration)>);
+
+impl Echo {
+    pub(super) fn receive(&mut self, beat: &Beat, now: Duration) {
+        self.0 = from_wire(beat.sent_ms).map(|sent| (sent, now));
+    }
+
+    /// Adds the times to a heartbeat that is sent at `now`.
+    pub(super) fn stamp(&self, beat: &mut Beat, now: Duration) {
+        let echo = |(sent, arrived): (Duration, Duration)| sent.saturating_add(now.saturating_sub(arrived));
+        (beat.sent_ms, beat.echo_ms) = (to_wire(Some(now)), to_wire(self.0.map(echo)));
+    }
+}
+
+/// The round trip that ends with `beat` at `now`.
+pub(super) fn measure(beat: &Beat, now: Duration) -> Option<Duration> {
+    from_wire(beat.echo_ms).map(|sent| now.saturating_sub(sent))
+}
+
+/// Round trips of another online server of this cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RoundTrips {
+    pub(super) from_here: Duration,
+    /// The shortest one that it reports to any server.
+    pub(super) best: Option<Duration>,
+}
+
+/// The state of this server's link to its cluster.
+#[derive(Debug, Default)]
+pub(super) struct OwnLink {
+    /// Round trip to the nearest server.
+    pub(super) best: Option<Duration>,
+    slow_since: Option<Duration>,
+    pub(super) is_slow: bool,
+}
+
+impl OwnLink {
+    /// Takes the current measurements. Returns whether `is_slow` has changed.
+    pub(super) fn update(&mut self, others: &[RoundTrips], now: Duration) -> bool {
+        self.best = others.iter().map(|other| other.from_here).min();
+        let is_slow_now = self.best.is_some_and(|own| {
+            let reported = others.iter().filter_map(|other| other.best);
+            own >= SLOW && reported.filter(|best| *best <= own / FACTOR).count() >= 2
+        });
+        self.slow_since = is_slow_now.then(|| self.slow_since.unwrap_or(now));
+        let is_slow = self.slow_since.is_some_and(|since| now >= since + SUSTAINED);
+        std::mem::replace(&mut self.is_slow, is_slow) != is_slow
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(n: u64) -> Duration {
+        Duration::from_millis(n)
+    }
+
+    #[test]
+    fn a_round_trip_leaves_out_the_other_servers_clock_and_wait() {
+        let (mut there, mut out, mut back) = (Echo::default(), Beat::default(), Beat::default());
+        Echo::default().stamp(&mut out, ms(100));
+        assert_eq!(measure(&out, ms(9030)), None);
+        there.receive(&out, ms(9030));
+        there.stamp(&mut back, ms(9230));
+        assert_eq!(measure(&back, ms(360)), Some(ms(60)));
+    }
+
+    #[test]
+    fn a_link_is_slow_only_for_long_and_compared_with_the_others() {
+        let mut link = OwnLink::default();
+        let mut is_slow = |now, others: [(u64, u64); 2]| {
+            let others = others.map(|(from_here, best)| RoundTrips {
+                from_here: ms(from_here),
+                best: from_wire(best),
+            });
+            link.update(&others, ms(now));
+            link.is_slow
+        };
+        let congested = [(1000, 2), (900, 2)];
+        assert!(!is_slow(0, congested) && !is_slow(2999, congested) && is_slow(3000, congested));
+        for healthy in [[(1000, 1000); 2], [(1000, 2), (2, 2)], [(400, 2); 2], [(1000, 0); 2]] {
+            assert!(!is_slow(4000, healthy) && !is_slow(9000, healthy), "{healthy:?}");
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Defers publishes, pulls and acks while their stream changes its leader, instead of answering 503 or losing them.
+//!
+//! A change lasts from the end of the leader's marker subscription (see [`leaderless`]) until the next leader's arrives and the
+//! queue is empty. A message waits as a whole at the first server of the cluster that it reaches, whether it comes from a client, a
+//! leaf node, a gateway or an import, so no subscriber gets it twice. Leaf nodes and gateways keep the old leader's interest
+//! meanwhile, or their servers would answer 503 themselves.
+
+mod message;
+mod recent_pulls;
+mod release;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use natterjack_jetstream::meta::Assigned;
+use natterjack_subject::sublist::{MatchSet, Sublist, Subscriber};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::message::OwnedMessage;
+use self::recent_pulls::RecentPulls;
+use super::lane::Lane;
+use super::message::Routed;
+use super::sub::{Sub, SubRef, Target};
+use crate::account::Account;
+use crate::clock;
+use crate::jetstream::leaderless;
+use crate::server::Server;
+
+/// Longest wait of a publish for a leader, nanoseconds. Official clients give up after 5 s.
+const PUBLISH_WAIT_NS: u64 = 3_000_000_000;
+/// The same for pulls and acks, which outlasts an election on slow disks. Go's `Consume` rests for 30 s after a 503.
+const CONSUMER_WAIT_NS: u64 = 20_000_000_000;
+/// Most memory for the deferred messages of one account, bytes.
+const BYTES_MAX: usize = 32 << 20;
+
+/// A stream that is between two leaders.
+#[derive(Debug)]
+struct LeaderChange {
+    stream: Arc<Assigned>,
+    since_ns: u64,
+    /// Oldest first.
+    messages: VecDeque<OwnedMessage>,
+    /// Ended subscriptions of the old leader that leaf nodes and gateways still see.
+    announced: Vec<Arc<Sub>>,
+    /// Wakes the task that releases the messages.
+    elected: Arc<Notify>,
+}
+
+impl LeaderChange {
+    /// Whether a publish with the subscribers `found` waits. Only one that expects an ack may delay ordinary subscribers, and
+    /// only early in the change. Subscriptions made during the change count as the new leader's, so that nothing overtakes the queue.
+    fn defers(&self, has_reply: bool, found: &MatchSet<SubRef>, now_ns: u64) -> bool {
+        let is_new = |sub: &SubRef| sub.0.since_ns >= self.since_ns;
+        (has_reply && now_ns < self.since_ns + PUBLISH_WAIT_NS)
+            || (found.queues.is_empty() && found.plain.iter().all(is_new))
+    }
+}
+
+/// A stream and the position of one of its subjects.
+#[derive(Debug, Clone)]
+struct StreamSubject(Arc<Assigned>, usize);
+
+impl StreamSubject {
+    /// None for a `no_ack` stream: it records traffic that is meant for others, which must not wait.
+    fn all(stream: &Arc<Assigned>) -> impl Iterator<Item = Self> {
+        let positions = (0..stream.config.subjects.len()).filter(|_| !stream.config.no_ack);
+        positions.map(|at| Self(Arc::clone(stream), at))
+    }
+}
+
+impl Subscriber for StreamSubject {
+    type Id = (u64, usize);
+
+    fn id(&self) -> Self::Id {
+        (self.0.group, self.1)
+    }
+
+    fn subject(&self) -> &[u8] {
+        self.0.config.subjects[self.1].as_bytes()
+    }
+
+    fn queue(&self) -> Option<&[u8]> {
+        None
+    }
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By stream name.
+    changes: HashMap<Box<[u8]>, LeaderChange>,
+    subjects: Sublist<StreamSubject>,
+    bytes: usize,
+}
+
+impl State {
+    /// The change of the stream that takes publishes, pulls or acks on `subject`.
+    fn change_for(&mut self, subject: &[u8]) -> Option<&mut LeaderChange> {
+        if let Some(name) = leaderless::consumer_stream(subject) {
+            return self.changes.get_mut(name);
+        }
+        let mut found = MatchSet::default();
+        self.subjects.match_into(subject, &mut found);
+        self.changes
+            .get_mut(found.plain.first()?.0.config.name.as_bytes())
+    }
+}
+
+/// The leader changes of an account's streams, as this server sees them.
+#[derive(Debug, Default)]
+pub(crate) struct Deferrals {
+    /// Set only where JetStream is clustered.
+    owner: OnceLock<(Weak<Server>, Weak<Account>)>,
+    /// Whether there is any change; checked for each message.
+    is_active: AtomicBool,
+    state: Mutex<State>,
+    recent_pulls: Mutex<RecentPulls>,
+}
+
+impl Deferrals {
+    /// Turns deferring on for the account of `lane`.
+    pub(crate) fn enable(lane: &Lane) {
+        let owner = (Arc::downgrade(&lane.server), Arc::downgrade(&lane.account));
+        let _first = lane.account.deferrals.owner.set(owner);
+    }
+
+    pub(super) fn is_enabled(&self) -> bool {
+        self.owner.get().is_some()
+    }
+
+    /// Whether any stream is between two leaders.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Acquire)
+    }
+
+    fn lane(&self) -> Option<Lane> {
+        let (server, account) = self.owner.get()?;
+        Some(Lane::new(&server.upgrade()?, &account.upgrade()?))
+    }
+
+    /// Releases the messages of a stream if `sub` is the marker of its new leader.
+    pub(crate) fn joined(&self, sub: &Sub) {
+        if let Some(name) = leaderless::marked_stream(sub)
+            && let Some(change) = self.state.lock().changes.get(name)
+        {
+            change.elected.notify_one();
+        }
+    }
+
+    /// Begins a change if `sub`, which is closed or withdrawn, was the marker of a leader that may have a successor.
+    pub(crate) fn leaving(&self, sub: &Sub) {
+        if let Some(name) = leaderless::marked_stream(sub)
+            && let Some(lane) = self.lane()
+            && let Some(stream) = leaderless::replicated_stream(&lane, name)
+        {
+            let has_crashed = match &sub.target {
+                Target::Route(remote) => remote.route.conn.is_closed(),
+                Target::Gateway(remote) => remote.gateway.conn.is_closed(),
+                _ => false,
+            };
+            let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().take(name, clock::mono()));
+            self.begin(
+                &mut self.state.lock(),
+                lane,
+                stream,
+                lost_pulls.unwrap_or_default(),
+            );
+        }
+    }
+
+    fn begin(&self, state: &mut State, lane: Lane, stream: Arc<Assigned>, lost_pulls: Vec<Vec<u8>>) {
+        let name = stream.config.name.as_bytes();
+        if state.changes.contains_key(name) {
+            return;
+        }
+        for subject in StreamSubject::all(&stream) {
+            let _validated_at_creation = state.subjects.insert(subject);
+        }
+        let elected = Arc::default();
+        let change = LeaderChange {
+            stream: Arc::clone(&stream),
+            since_ns: clock::mono(),
+            messages: VecDeque::new(),
+            announced: Vec::new(),
+            elected: Arc::clone(&elected),
+        };
+        state.changes.insert(name.into(), change);
+        self.is_active.store(true, Ordering::Release);
+        tokio::spawn(release::run(lane, stream, elected, lost_pulls));
+    }
+
+    /// Whether leaf nodes and gateways keep seeing `sub`, which has ended, until its stream has a new leader.
+    pub(crate) fn keeps_announced(&self, sub: &Arc<Sub>) -> bool {
+        if !self.is_active() || !leaderless::may_be_stream(sub) {
+            return false;
+        }
+        let mut state = self.state.lock();
+        let change = state.change_for(&sub.subject);
+        let change = change.filter(|change| sub.since_ns < change.since_ns);
+        change
+            .map(|change| change.announced.push(Arc::clone(sub)))
+            .is_some()
+    }
+}
+
+impl Lane {
+    /// Routes `message` on its own subject, or defers it. Returns whether it was taken or deferred.
+    pub(super) fn route_or_defer(&mut self, message: &Routed<'_>) -> bool {
+        let found = self.matches(message.subject);
+        // Checked after matching: a change begins before the leader's subscriptions go.
+        let deferrals = &self.account.deferrals;
+        if deferrals.is_active() && defer(&mut deferrals.state.lock(), message, &found) {
+            return true;
+        }
+        if let Some(reply) = message.reply
+            && let Some(stream) = leaderless::pulled_stream(message.subject)
+        {
+            deferrals.recent_pulls.lock().push(stream, reply, clock::mono());
+        }
+        self.hand_out(message.subject, &found, None, message) || self.defer_unclaimed(message)
+    }
+
+    /// Defers a request that nobody took, for a stream whose last leader this server has not seen go: the stream or the server is
+    /// new, or the stream had no quorum.
+    fn defer_unclaimed(&self, message: &Routed<'_>) -> bool {
+        let Some(stream) = leaderless::awaited_stream(self, message) else {
+            return false;
+        };
+        if leaderless::has_leader(&self.account, &stream) && !self.has_stale_matches() {
+            return false;
+        }
+        let deferrals = &self.account.deferrals;
+        let mut state = deferrals.state.lock();
+        deferrals.begin(
+            &mut state,
+            Self::new(&self.server, &self.account),
+            stream,
+            Vec::new(),
+        );
+        defer(&mut state, message, &MatchSet::default())
+    }
+}
+
+/// Queues `message` if its stream is between two leaders and there is room. Returns whether it did.
+fn defer(state: &mut State, message: &Routed<'_>, found: &MatchSet<SubRef>) -> bool {
+    let has_room = state.bytes < BYTES_MAX;
+    let Some(change) = state.change_for(message.subject).filter(|_| has_room) else {
+        return false;
+    };
+    let now_ns = clock::mono();
+    let wait_ns = if leaderless::consumer_stream(message.subject).is_some() {
+        CONSUMER_WAIT_NS
+    } else if change.defers(message.reply.is_some(), found, now_ns) {
+        PUBLISH_WAIT_NS
+    } else {
+        return false;
+    };
+    let message = OwnedMessage::new(message, now_ns + wait_ns);
+    let size = message.size();
+    change.messages.push_back(message);
+    state.bytes += size;
+    true
+}

@@ -1,0 +1,82 @@
+//! The task of one leader change: routes the deferred messages when a leader serves or their time is over.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use natterjack_jetstream::meta::Assigned;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::message::OwnedMessage;
+use super::{CONSUMER_WAIT_NS, LeaderChange, State, StreamSubject, recent_pulls};
+use crate::clock;
+use crate::jetstream::leaderless;
+use crate::router::lane::Lane;
+
+/// Interval of checks for a lost quorum, a deleted stream and expired messages.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl State {
+    /// Takes the messages of `stream` that are due at `now_ns`, and the change itself if it is over.
+    fn take_due(&mut self, stream: &[u8], now_ns: u64) -> (VecDeque<OwnedMessage>, Option<LeaderChange>) {
+        let Some(change) = self.changes.get_mut(stream) else {
+            return Default::default();
+        };
+        if change.messages.is_empty() && now_ns > change.since_ns + CONSUMER_WAIT_NS {
+            let subjects: Vec<_> = StreamSubject::all(&change.stream).collect();
+            self.subjects.remove_batch(&subjects);
+            return (VecDeque::new(), self.changes.remove(stream));
+        }
+        let is_due = |message: &OwnedMessage| message.until_ns <= now_ns;
+        let mut due = VecDeque::new();
+        if change.messages.iter().any(is_due) {
+            (due, change.messages) = change.messages.drain(..).partition(is_due);
+        }
+        self.bytes -= due.iter().map(OwnedMessage::size).sum::<usize>();
+        (due, None)
+    }
+}
+
+/// Runs until the change of `stream` is over. Messages that arrive while others are routed queue behind them.
+pub(super) async fn run(
+    mut lane: Lane,
+    stream: Arc<Assigned>,
+    elected: Arc<Notify>,
+    lost_pulls: Vec<Vec<u8>>,
+) {
+    recent_pulls::end(&mut lane, &lost_pulls);
+    let account = Arc::clone(&lane.account);
+    let deferrals = &account.deferrals;
+    loop {
+        let expects_leader = leaderless::expects_leader(&lane, &stream);
+        let (has_leader, (due, ended)) = {
+            let mut state = deferrals.state.lock();
+            // Under the lock, or a leader that goes right now would find this change and begin no new one.
+            let has_leader = leaderless::has_leader(&account, &stream);
+            let keeps_waiting = expects_leader && !has_leader;
+            let now_ns = if keeps_waiting { clock::mono() } else { u64::MAX };
+            let taken = state.take_due(stream.config.name.as_bytes(), now_ns);
+            let is_active = !state.changes.is_empty();
+            deferrals.is_active.store(is_active, Ordering::Release);
+            (has_leader, taken)
+        };
+        if let Some(change) = ended {
+            return change
+                .announced
+                .iter()
+                .for_each(|sub| account.end_announcement(sub));
+        }
+        if due.is_empty() {
+            let _either = timeout(POLL_INTERVAL, elected.notified()).await;
+            continue;
+        }
+        for message in due {
+            message.route(&mut lane, has_leader);
+        }
+        lane.flush();
+        // Yields only rarely: publishers would refill the queue each time, and it has to run empty.
+        tokio::task::consume_budget().await;
+    }
+}

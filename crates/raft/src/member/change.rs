@@ -34,6 +34,15 @@ pub enum ChangeError {
     Raft(String),
 }
 
+/// Cleans up after a change, also if its caller stops waiting.
+struct OnDrop<F: Fn()>(F);
+
+impl<F: Fn()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        self.0();
+    }
+}
+
 impl<Rt: AsyncRuntime> Member<Rt> {
     /// Changes the members of the group. New ones catch up before they get a vote.
     ///
@@ -46,10 +55,9 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         if self.is_changing.swap(true, Ordering::AcqRel) {
             return Err(ChangeError::Busy);
         }
+        let _ended = OnDrop(|| self.is_changing.store(false, Ordering::Release));
         self.proposer.rouse().await;
-        let done = self.change_alone(members).await;
-        self.is_changing.store(false, Ordering::Release);
-        done
+        self.change_alone(members).await
     }
 
     async fn change_alone(&self, members: &Members) -> Result<(), ChangeError> {
@@ -114,9 +122,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         if !self.proposer.hold() {
             return Err(ChangeError::Busy);
         }
-        let done = self.transfer_held(to).await;
-        self.proposer.release();
-        done
+        let _released = OnDrop(|| self.proposer.release());
+        self.transfer_held(to).await
     }
 
     async fn transfer_held(&self, to: ServerId) -> Result<(), ChangeError> {
@@ -139,16 +146,15 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let transfer = self.raft.trigger().transfer_leader(to).await;
         transfer.map_err(|error| ChangeError::Raft(error.to_string()))?;
         let is_over = |metrics: &RaftMetrics<MemberTypes<Rt>>| !metrics.state.is_leader();
-        let over = self
-            .raft
-            .wait(Some(limit))
-            .metrics(is_over, "another leader")
-            .await;
-        if over.is_err() {
-            // From now on openraft refuses proposals and sends no heartbeats, so the others must elect a leader.
-            self.handed.store(term, Ordering::Relaxed);
-            self.reporter.step_down();
-        }
+        let _given_up = OnDrop(|| {
+            if !is_over(&self.raft.metrics().borrow_watched()) {
+                // From now on openraft refuses proposals and sends no heartbeats, so the others must elect a leader.
+                self.handed.store(term, Ordering::Relaxed);
+                self.reporter.step_down();
+            }
+        });
+        let wait = self.raft.wait(Some(limit));
+        let _late = wait.metrics(is_over, "another leader").await;
         Ok(())
     }
 }

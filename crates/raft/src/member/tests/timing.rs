@@ -201,3 +201,21 @@ fn entries_with_a_gap_are_refused() {
     assert!(append(None, &[1, 2]) && append(Some(4), &[5, 6]));
     assert!(!append(None, &[2]) && !append(Some(4), &[6]) && !append(Some(4), &[5, 7]));
 }
+
+#[test]
+fn a_transfer_that_its_caller_gives_up_holds_no_proposals() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Words>::form(&ALL).await;
+        world.agreed().await;
+        let leader = world.leader().await;
+        let (member, behind) = (world.member(leader).unwrap(), 1 + leader % 3);
+        world.isolate(behind);
+        world.publish_until_taken(b"one").await;
+        assert!(
+            SimRuntime::timeout(ms(50), member.transfer(behind))
+                .await
+                .is_err()
+        );
+        world.publish_until_taken(b"two").await;
+    });
+}

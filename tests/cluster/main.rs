@@ -3,6 +3,7 @@
 
 mod check;
 mod clocks;
+mod congestion;
 mod consumer_group;
 mod damage;
 mod disks;

@@ -73,6 +73,12 @@ pub(crate) const ALL: &[Scenario] = &[
         run: |c| Box::pin(leader_suffers(c, Fault::Slow)),
     },
     Scenario {
+        name: "leader-congested",
+        about: "other traffic fills the leader's slow link",
+        is_selected: false,
+        run: |c| Box::pin(crate::congestion::run(c)),
+    },
+    Scenario {
         name: "leader-power",
         about: "the leader loses its power, and what was not forced to its disk",
         is_selected: false,
@@ -234,7 +240,7 @@ const REPORTS: &[&str] = &[
 const REPORTS_SHOWN: usize = 8;
 
 /// Verdict on a scenario that this user cannot run.
-const ROOT: &str = "left out: it takes root";
+pub(crate) const ROOT: &str = "left out: it takes root";
 
 pub(crate) async fn finish(cluster: &Cluster, load: Load, replicas: usize) -> Outcome<String> {
     let told = load.end(HEALS).await?;

@@ -13,6 +13,7 @@ use tonic::Streaming;
 
 use super::frames::{Frame, Hello, Item};
 use super::pieces::Assembly;
+use super::round_trips::Echo;
 use super::session::Session;
 use super::{BEAT, Peers};
 use crate::spawn::{LONG_BYTES, aside};
@@ -37,6 +38,7 @@ pub(super) struct Channel {
     session: Arc<Session>,
     frames: Streaming<Frame>,
     pieces: Assembly,
+    echo: Echo,
     room: Arc<Semaphore>,
 }
 
@@ -70,6 +72,7 @@ impl Channel {
             session,
             frames,
             pieces: Assembly::default(),
+            echo: Echo::default(),
             room: Arc::new(Semaphore::new(CALLS_KIB)),
         })
     }
@@ -103,15 +106,21 @@ impl Channel {
                     }
                     if is_control {
                         // The groups led from here are sent once a second.
-                        self.session.say(Item::Beat(self.peers.beat(count.is_multiple_of(4))));
+                        self.send_beat(count.is_multiple_of(4));
                         count = count.wrapping_add(1);
                     }
                 }
                 Ok(()) = leads.changed(), if is_control => {
-                    self.session.say(Item::Beat(self.peers.beat(true)));
+                    self.send_beat(true);
                 }
             }
         }
+    }
+
+    fn send_beat(&self, with_leads: bool) {
+        let mut beat = self.peers.beat(with_leads);
+        self.echo.stamp(&mut beat, self.peers.now());
+        self.session.say(Item::Beat(beat));
     }
 
     /// Whether the other server has a route, or needs none.
@@ -126,7 +135,10 @@ impl Channel {
         match self.pieces.push(item)? {
             Some(Item::Answer(body)) => self.session.answered(n, Ok(body)),
             Some(Item::Failed(text)) => self.session.answered(n, Err(io::Error::other(text))),
-            Some(Item::Beat(beat)) => self.peers.heard(self.peer, self.incarnation, beat),
+            Some(Item::Beat(beat)) => {
+                self.echo.receive(&beat, self.peers.now());
+                self.peers.heard(self.peer, self.incarnation, beat);
+            }
             Some(call @ (Item::Raft(_) | Item::Ask(_))) => self.answer(n, call),
             Some(Item::Hello(_) | Item::Piece(_)) | None => {}
         }

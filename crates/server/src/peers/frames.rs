@@ -74,6 +74,18 @@ pub(super) struct Beat {
     /// Whether a write to its disk has not ended for long.
     #[prost(bool, tag = "8")]
     pub(super) disk_hangs: bool,
+    /// The sender's clock.
+    #[prost(uint64, tag = "9")]
+    pub(super) sent_ms: u64,
+    /// `sent_ms` of the receiver's last heartbeat, plus the time since that arrived.
+    #[prost(uint64, tag = "10")]
+    pub(super) echo_ms: u64,
+    /// Its round trip to the nearest server of its cluster.
+    #[prost(uint64, tag = "11")]
+    pub(super) best_round_trip_ms: u64,
+    /// Whether its link is much slower than those between the others.
+    #[prost(bool, tag = "12")]
+    pub(super) has_slow_link: bool,
 }
 
 /// A request, to the member of a group or about a topic.

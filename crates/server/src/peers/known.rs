@@ -10,6 +10,7 @@ use natterjack_raft::member::{Heard, Members, ServerId, Way, server_id};
 use super::Peer;
 use super::frames::{Beat, Hello};
 use super::paths::{Path, Paths};
+use super::round_trips::{self, RoundTrips};
 
 /// Silence after which a server counts as offline, unless `cluster.election_timeout` is longer.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -25,6 +26,7 @@ struct Known {
     /// For the control and the bulk channel, which search on their own. `None` until a route or gateway has announced the server.
     paths: Option<(Paths, Paths)>,
     heard: Option<Duration>,
+    round_trip: Option<Duration>,
     refuses: bool,
     /// Connections that are open in its present run.
     lanes: usize,
@@ -135,6 +137,7 @@ impl Directory {
                     known.changes += 1;
                 }
             }
+            known.round_trip = round_trips::measure(&beat, now).or(known.round_trip);
             known.beat = beat;
         }
     }
@@ -176,6 +179,19 @@ impl Directory {
         members.all().into_iter().filter_map(heard).collect()
     }
 
+    /// Round trips of the servers of `cluster` that have an open channel.
+    pub(super) fn round_trips(&self, cluster: &str) -> Vec<RoundTrips> {
+        let measured = |known: &Known| {
+            Some(RoundTrips {
+                from_here: known.round_trip?,
+                best: round_trips::from_wire(known.beat.best_round_trip_ms),
+            })
+        };
+        let servers = self.servers.values();
+        let connected = servers.filter(|known| known.lanes > 0 && known.hello.cluster == cluster);
+        connected.filter_map(measured).collect()
+    }
+
     /// Online servers with full disks.
     pub(super) fn full(&self, now: Duration) -> impl Iterator<Item = ServerId> {
         let full = self.servers.iter();
@@ -193,7 +209,7 @@ impl Directory {
             is_online: known.is_online(now),
             last_heard: known.heard.map_or(now, |at| now.saturating_sub(at)),
             has_jetstream: !known.beat.is_off,
-            cannot_write: known.beat.disk_full || known.beat.disk_hangs,
+            should_not_lead: known.beat.disk_full || known.beat.disk_hangs || known.beat.has_slow_link,
             level: known.hello.level,
             lost_hubs: known.beat.lost_hubs.iter().cloned().collect(),
         })

@@ -17,6 +17,7 @@ pub(crate) mod legacy;
 mod paths;
 mod pieces;
 mod rescue;
+mod round_trips;
 mod schedule;
 mod session;
 mod sessions;
@@ -46,6 +47,7 @@ use crate::server::Server;
 use crate::spawn::vital;
 use frames::{Beat, Hello};
 use known::Directory;
+use round_trips::OwnLink;
 use schedule::{Course, Seat};
 use sessions::Sessions;
 
@@ -80,8 +82,8 @@ pub(crate) struct Peer {
     pub(crate) last_heard: Duration,
     /// Whether its JetStream is on.
     pub(crate) has_jetstream: bool,
-    /// Whether its disk is full or hangs, so that it should lead nothing.
-    pub(crate) cannot_write: bool,
+    /// Whether its disk is full or hangs, or its link is slow.
+    pub(crate) should_not_lead: bool,
     /// Accounts whose streams others are to lead, because their hub is out of its reach.
     pub(crate) lost_hubs: BTreeSet<String>,
     /// Protocol level that it understands; 0 if it was never heard.
@@ -174,6 +176,7 @@ pub(crate) struct Peers {
     rescue_until: AtomicU64,
     /// Servers with full disks, this one among them.
     full: ArcSwap<BTreeSet<ServerId>>,
+    link: Mutex<OwnLink>,
     directory: Mutex<Directory>,
     sessions: Mutex<Sessions>,
     seats: Mutex<HashMap<u64, Arc<Seat>>>,
@@ -270,6 +273,7 @@ impl Peers {
             lost_hubs: Mutex::default(),
             rescue_until: AtomicU64::new(0),
             full: ArcSwap::default(),
+            link: Mutex::default(),
             sessions: Mutex::default(),
             seats: Mutex::default(),
             handlers: Mutex::default(),
@@ -316,7 +320,7 @@ impl Peers {
             is_online: true,
             last_heard: Duration::ZERO,
             has_jetstream: !self.is_removed(),
-            cannot_write: self.cannot_write(),
+            should_not_lead: self.should_not_lead(),
             lost_hubs: self.lost_hubs(),
             level: LEVEL,
         };
@@ -351,6 +355,32 @@ impl Peers {
     /// Whether this server's disk is full or hangs.
     pub(crate) fn cannot_write(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed) || self.is_disk_hung.load(Ordering::Relaxed)
+    }
+
+    /// Whether other servers would be better leaders, because of this one's disk or link.
+    pub(crate) fn should_not_lead(&self) -> bool {
+        self.cannot_write() || self.link.lock().is_slow
+    }
+
+    /// Round trip to the nearest server of the cluster.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.link.lock().best.unwrap_or_default()
+    }
+
+    /// Compares this server's round trips with those of the others.
+    fn check_link(&self) {
+        let others = self.directory.lock().round_trips(&self.own.cluster);
+        let mut link = self.link.lock();
+        match (link.update(&others, self.now()), link.is_slow) {
+            (true, true) => tracing::warn!(
+                "JetStream round trips from this server take {} ms, far longer than between the others: handing leadership over",
+                link.best.unwrap_or_default().as_millis()
+            ),
+            (true, false) => {
+                tracing::info!("JetStream round trips from this server are no longer slower than the others'")
+            }
+            (false, _) => {}
+        }
     }
 
     /// Accounts that have lost their hub here.
@@ -467,7 +497,10 @@ impl Peers {
 
     /// A heartbeat; with `tells` it has the groups that this server leads.
     fn beat(&self, tells: bool) -> Beat {
+        let link = self.link.lock();
         Beat {
+            best_round_trip_ms: round_trips::to_wire(link.best),
+            has_slow_link: link.is_slow,
             disk_full: self.is_disk_full.load(Ordering::Relaxed),
             disk_hangs: self.is_disk_hung.load(Ordering::Relaxed),
             is_off: self.is_removed(),
@@ -479,6 +512,7 @@ impl Peers {
                 Vec::new()
             },
             lost_hubs: self.lost_hubs().into_iter().collect(),
+            ..Beat::default()
         }
     }
 

@@ -14,7 +14,9 @@ const SUSTAINED: Duration = Duration::from_secs(3);
 
 /// A time for a heartbeat, where 0 means that there is none.
 pub(super) fn to_wire(time: Option<Duration>) -> u64 {
-    time.map_or(0, |time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1))
+    time.map_or(0, |time| {
+        u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1)
+    })
 }
 
 pub(super) fn from_wire(ms: u64) -> Option<Duration> {
@@ -42,7 +44,7 @@ pub(super) fn measure(beat: &Beat, now: Duration) -> Option<Duration> {
     from_wire(beat.echo_ms).map(|sent| now.saturating_sub(sent))
 }
 
-/// Round trips of another online server of this cluster.
+/// Round trips of another connected server of this cluster.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoundTrips {
     pub(super) from_here: Duration,
@@ -104,7 +106,12 @@ mod tests {
         };
         let congested = [(1000, 2), (900, 2)];
         assert!(!is_slow(0, congested) && !is_slow(2999, congested) && is_slow(3000, congested));
-        for healthy in [[(1000, 1000); 2], [(1000, 2), (2, 2)], [(400, 2); 2], [(1000, 0); 2]] {
+        for healthy in [
+            [(1000, 1000); 2],
+            [(1000, 2), (2, 2)],
+            [(400, 2); 2],
+            [(1000, 0); 2],
+        ] {
             assert!(!is_slow(4000, healthy) && !is_slow(9000, healthy), "{healthy:?}");
         }
     }

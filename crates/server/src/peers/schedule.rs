@@ -59,6 +59,7 @@ pub(super) async fn run(peers: Arc<Peers>) {
         rounds.tick().await;
         let others = peers.directory.lock().fingerprint(peers.now());
         peers.look_for_space();
+        peers.check_link();
         peers.end_rescue();
         let have_changed = std::mem::replace(&mut before, others) != others;
         let leads = round(&peers, |group| {

@@ -404,8 +404,7 @@ async fn look(group: &MetaGroup, jetstream: &Arc<JetStream>) {
     group.leave_if_removed();
     group.recall_consumers();
     group.leave_to_connected().await;
-    if group.peers.cannot_write() {
-        // A leader has to write.
+    if group.peers.should_not_lead() {
         group.hand_over_all().await;
     }
     group.copies.sweep();

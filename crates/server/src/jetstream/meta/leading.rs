@@ -20,6 +20,8 @@ use crate::peers::Peer;
 const LOST_MAX: usize = 100;
 /// Longest time for a stopping server to hand over its leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+/// Most time that is added to it for the six round trips of a handover.
+const HAND_OVER_TRAVEL_MAX: Duration = Duration::from_secs(7);
 /// Interval of checks whether consumers have other leaders.
 const YIELD_LOOK: Duration = Duration::from_millis(10);
 /// Longest wait for the leader of a stream that is to check a configuration.
@@ -155,7 +157,11 @@ impl MetaGroup {
         };
         let all = join3(join_all(streams), meta, self.hand_over_consumers());
         // A leader that is not ready is replaced by an election.
-        let _late = timeout(HAND_OVER_MAX, all).await;
+        let _late = timeout(
+            HAND_OVER_MAX + (self.peers.round_trip() * 6).min(HAND_OVER_TRAVEL_MAX),
+            all,
+        )
+        .await;
         // Offers have their own timeout, after which clients get a status.
         let offers = held
             .iter()
@@ -251,7 +257,7 @@ pub(super) fn successors(
     let refuse = |text: String| Err(errors::cluster_no_peers(text));
     let there = peers
         .iter()
-        .filter(|peer| peer.id != me && peer.is_online && !peer.cannot_write && voters.contains(&peer.id));
+        .filter(|peer| peer.id != me && peer.is_online && !peer.should_not_lead && voters.contains(&peer.id));
     let Some(placement) = placement else {
         return Ok(there.map(|peer| peer.id).collect());
     };

@@ -57,7 +57,7 @@ impl StreamTask {
         // A server that was never heard may run an earlier version.
         let is_known = ready.len() == staying.len() && ready.iter().all(|peer| peer.level > 0);
         let is_settled = is_known && self.stream.replicas().members.are_voting(&staying);
-        ready.retain(|peer| is_settled && peer.is_online && !peer.cannot_write);
+        ready.retain(|peer| is_settled && peer.is_online && !peer.should_not_lead);
         let servers = GroupServers {
             staying: &staying,
             ready: &ready.iter().map(|peer| peer.id).collect(),

@@ -21,11 +21,22 @@ impl Authority {
     /// # Errors
     /// The machine gives no random numbers.
     pub fn new(name: &str) -> Outcome<Self> {
+        Self::below(None, name)
+    }
+
+    /// An intermediate authority of `parent`, or a root without one.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn below(parent: Option<&Self>, name: &str) -> Outcome<Self> {
         let mut params = CertificateParams::new(Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let pem = params.self_signed(&key)?.pem();
+        let pem = match parent {
+            Some(parent) => params.signed_by(&key, &parent.issuer)?.pem(),
+            None => params.self_signed(&key)?.pem(),
+        };
         let issuer = Issuer::new(params, key);
         Ok(Self { issuer, pem })
     }
@@ -38,6 +49,12 @@ impl Authority {
     pub fn equip(&self, folder: &Path) -> Outcome {
         std::fs::write(folder.join("ca.pem"), &self.pem)?;
         self.issue(folder, "server", &["localhost", "127.0.0.1"])
+    }
+
+    /// Its own certificate.
+    #[must_use]
+    pub fn pem(&self) -> &str {
+        &self.pem
     }
 
     /// The key that it signs with.

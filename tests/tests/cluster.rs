@@ -7,6 +7,8 @@ mod consumer_groups;
 mod consumer_leaders;
 mod copies;
 mod failover;
+#[cfg(target_os = "linux")]
+mod host_names;
 mod leader_changes;
 mod offline_consumers;
 mod outages;

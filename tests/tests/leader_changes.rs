@@ -37,7 +37,8 @@ async fn create(client: &Client) -> Outcome {
     let created = patient::api(client, "STREAM.CREATE.S", &stream.to_string()).await?;
     assert_eq!(created.get("error"), None);
     for name in ["c", "other"] {
-        let config = json!({"durable_name": name, "ack_policy": "explicit", "filter_subject": format!("s.{name}")});
+        let config =
+            json!({"durable_name": name, "ack_policy": "explicit", "filter_subject": format!("s.{name}")});
         let request = json!({"stream_name": "S", "config": config}).to_string();
         let created = patient::api(client, &format!("CONSUMER.DURABLE.CREATE.S.{name}"), &request).await?;
         assert_eq!(created.get("error"), None);

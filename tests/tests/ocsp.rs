@@ -365,3 +365,26 @@ async fn responders_are_reached_through_a_proxy_and_redirects() -> Outcome {
     assert_eq!(responder.questions(), 2);
     Ok(())
 }
+
+#[tokio::test]
+async fn routes_with_staples_of_an_intermediate_authority_connect() -> Outcome {
+    let (folder, root) = (TempDir::new()?, Authority::new("root")?);
+    root.equip(folder.path())?;
+    let issuing = Authority::below(Some(&root), "issuing")?;
+    let responder = Responder::start(&issuing, DAY_S).await?;
+    let (ports, mut servers) = (free_ports(2)?, Vec::new());
+    for (name, port) in ["n1", "n2"].into_iter().zip(&ports) {
+        issuing.issue_revocable(folder.path(), name, responder.url(), true)?;
+        let chain = folder.path().join(format!("{name}.pem"));
+        std::fs::write(&chain, std::fs::read_to_string(&chain)? + issuing.pem())?;
+        let config = format!(
+            "server_name: {name}, http_port: -1, ocsp {{ mode: always, url: {:?} }}\n\
+             cluster {{ name: C, listen: \"127.0.0.1:{port}\", routes: [\"tls://127.0.0.1:{}\"]\n{} }}",
+            responder.url(),
+            ports[0],
+            tls(folder.path(), name, "timeout: 10")
+        );
+        servers.push(Server::with_config(&config).await?);
+    }
+    natterjack_tests::joined(&servers).await
+}

@@ -281,3 +281,42 @@ fn an_atomic_batch_larger_than_a_frame_is_replicated() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn renewed_certificates_of_routes_and_gateways_need_no_signal() -> Outcome {
+    run_within(LIMIT, async {
+        let (ports, mut servers, mut folders) = (free_ports(6)?, Vec::new(), Vec::new());
+        for (at, (name, cluster, seed)) in [("a1", "A", 1), ("a2", "A", 0), ("b1", "B", 2)]
+            .into_iter()
+            .enumerate()
+        {
+            // Each server begins with an authority that the others do not trust.
+            let folder = tempfile::tempdir()?;
+            Authority::new(name)?.equip(folder.path())?;
+            let tls = tls(folder.path(), "server", "");
+            let routes = format!(
+                "name: {cluster}, listen: \"127.0.0.1:{}\", routes: [\"tls://127.0.0.1:{}\"]\n{tls}",
+                ports[at], ports[seed]
+            );
+            let gateway = format!(
+                "gateway {{ name: {cluster}, listen: \"127.0.0.1:{}\"\n{tls}\n\
+                 gateways: [{{name: A, url: \"tls://127.0.0.1:{}\"}}, {{name: B, url: \"tls://127.0.0.1:{}\"}}] }}",
+                ports[3 + at],
+                ports[3],
+                ports[5]
+            );
+            servers.push(start(name, &routes, &gateway).await?);
+            folders.push(folder);
+        }
+        let common = Authority::new("common")?;
+        for folder in &folders {
+            common.equip(folder.path())?;
+        }
+        joined(&servers).await?;
+        replicate(
+            &servers[2],
+            json!({"num_replicas": 2, "placement": {"cluster": "A"}}),
+        )
+        .await
+    })
+}

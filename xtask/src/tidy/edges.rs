@@ -21,6 +21,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/jetstream", &["jsapi", "store", "subject"]),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
+    ("crates/cluster", &["jsapi", "jetstream", "raft"]),
     ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
     (
         "crates/server",
@@ -35,6 +36,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "jetstream",
             "config",
             "raft",
+            "cluster",
             "tls",
         ],
     ),

@@ -186,6 +186,19 @@ impl Targets {
     }
 }
 
+impl Cluster {
+    /// Whether the configured route `url` leads only to connected servers that hold no replicas.
+    pub(crate) fn lacks_jetstream(&self, url: &RouteUrl) -> bool {
+        let ids = self.reached.lock().get(&url.address()).cloned();
+        let members = self.members.lock();
+        let lacks = |id: &String| {
+            let mut infos = members.remotes().map(|remote| &remote.info);
+            infos.any(|info| info.server_id == *id && info.nj_raft.is_empty())
+        };
+        ids.is_some_and(|ids| ids.iter().all(lacks))
+    }
+}
+
 /// Keeps all connections to the servers at `url`. Ends if that is this server's IP address, or an announced server that
 /// is gone. A configured name is tried forever, since its addresses may change.
 pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteUrl, why: Why) {
@@ -194,6 +207,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
     let mut failed = 0_u32;
     loop {
         if is_configured && !cluster.live.load().routes.contains(&url) {
+            cluster.reached.lock().remove(&url.address());
             return targets.close(&cluster);
         }
         let begun = cluster.begin_handshake();
@@ -217,6 +231,10 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
             Ok(Some((_, Reached::Oneself))) => pause = backoff(failed),
             Ok(Some((address, Reached::Ready(id) | Reached::Known(id)))) => {
                 targets.record(&cluster, address, id);
+                if is_configured {
+                    let ids = targets.ids.values().cloned().collect();
+                    cluster.reached.lock().insert(url.address(), ids);
+                }
                 failed = 0;
                 continue;
             }

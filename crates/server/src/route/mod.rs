@@ -124,6 +124,8 @@ pub(crate) struct Cluster {
     has_advertised: AtomicBool,
     /// Ids of servers found by gossip, to which this server connects.
     pursued: Mutex<HashSet<String>>,
+    /// Ids of the servers that each configured route has led to, by its host and port.
+    reached: Mutex<BTreeMap<String, Vec<String>>>,
     /// Wakes the tasks that keep connections.
     changed: Notify,
     /// TLS between the servers.
@@ -158,6 +160,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
         members: Mutex::new(members),
         listening: OnceLock::new(),
         has_advertised: AtomicBool::new(false),
+        reached: Mutex::default(),
         pursued: Mutex::default(),
         changed: Notify::new(),
         tls: ArcSwapOption::from_pointee(tls),

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use natterjack_cluster::bootstrap::{View, with_servers};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_raft::member::{Members, ServerId};
 use parking_lot::Mutex;
@@ -20,14 +21,8 @@ use crate::route::Cluster;
 
 /// Interval of checks which servers are there.
 const LOOK: Duration = Duration::from_millis(250);
-/// Time that servers named by routes have to come; then the present ones begin.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The same for servers of other clusters.
-const FAR_PATIENCE: Duration = Duration::from_secs(15);
 /// Time for which a server that promised to belong to a group waits for it.
 const PROMISE: Duration = Duration::from_secs(10);
-/// Number of voters; further servers follow the list without a vote.
-const VOTERS_MAX: usize = 5;
 /// Time after which a removed server may come back.
 const BANISHED: Duration = Duration::from_secs(300);
 
@@ -75,34 +70,6 @@ pub(super) fn seen(peers: &[Peer]) -> BTreeSet<ServerId> {
     there.map(|peer| peer.id).collect()
 }
 
-/// The members that a group should have when `there` are there: an absent member stays one.
-fn wanted(members: &Members, there: &BTreeSet<ServerId>) -> Members {
-    let mut voters = members.voters.last().cloned().unwrap_or_default();
-    let mut learners = members.learners.clone();
-    for server in there {
-        if voters.contains(server) {
-            continue;
-        }
-        if voters.len() < VOTERS_MAX {
-            learners.remove(server);
-            voters.insert(*server);
-        } else {
-            learners.insert(*server);
-        }
-    }
-    Members {
-        voters: vec![voters],
-        learners,
-    }
-}
-
-/// Whether enough of `servers` are there to begin: two at least, and in the cluster of this one, which has `own` of them, it and the
-/// `others` that its routes name, or after a while more than half of these.
-const fn is_quorate(servers: usize, own: usize, others: usize, waited: Duration) -> bool {
-    let all = others + 1;
-    servers >= 2 && (own >= all || (waited.as_millis() >= PATIENCE.as_millis() && own > all / 2))
-}
-
 /// Whether a route leads to this server itself, as it does where all servers have the same list.
 async fn is_own(route: &RouteUrl, port: u16) -> bool {
     if route.port != port {
@@ -115,20 +82,7 @@ async fn is_own(route: &RouteUrl, port: u16) -> bool {
     found.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
-/// Whether `me` begins the group: the first server of the first cluster, by name, of those that are `there`.
-fn begins(me: ServerId, there: &[Peer]) -> bool {
-    let first = there.iter().min_by_key(|peer| (&peer.cluster, peer.id));
-    first.is_some_and(|first| first.id == me)
-}
-
-/// Whether a server of each of `configured` is there, or was waited for long enough: so clusters that start together do not
-/// each make a group, and one without JetStream holds nobody up for long.
-fn has_all(configured: &BTreeSet<String>, there: &[Peer], waited: Duration) -> bool {
-    let is_there = |cluster: &String| there.iter().any(|peer| peer.cluster == *cluster);
-    waited >= FAR_PATIENCE || configured.iter().all(is_there)
-}
-
-/// How many other servers the routes of `cluster` name.
+/// How many other servers the routes of `cluster` name, without those known to hold no replicas.
 async fn others(cluster: Option<&Arc<Cluster>>) -> usize {
     let Some(cluster) = cluster else {
         return 0;
@@ -136,7 +90,7 @@ async fn others(cluster: Option<&Arc<Cluster>>) -> usize {
     let port = cluster.listening.get().map_or(0, SocketAddr::port);
     let mut others = 0;
     for route in cluster.configured_routes() {
-        others += usize::from(!is_own(&route, port).await);
+        others += usize::from(!cluster.lacks_jetstream(&route) && !is_own(&route, port).await);
     }
     others
 }
@@ -152,14 +106,19 @@ pub(super) async fn look_after(group: Weak<MetaGroup>) {
             if there != last {
                 (last, since) = (there.clone(), Instant::now());
             }
-            let clusters = group.host.clusters();
-            let mut peers = group.peers.all();
-            peers.retain(|peer| there.contains(&peer.id));
-            let is_first = begins(group.peers.me(), &peers) && has_all(&clusters, &peers, group.age());
-            let cluster = group.cluster();
-            let own = peers.iter().filter(|peer| peer.cluster == cluster).count();
-            let others = others(group.host.cluster()).await;
-            if is_first && is_quorate(there.len(), own, others, since.elapsed()) {
+            let peers = group
+                .peers
+                .all()
+                .into_iter()
+                .filter(|peer| there.contains(&peer.id));
+            let view = View {
+                online: peers.map(|peer| (peer.id, peer.cluster)).collect(),
+                routed: others(group.host.cluster()).await,
+                clusters: group.host.clusters(),
+                stable_for: since.elapsed(),
+                uptime: group.age(),
+            };
+            if view.should_bootstrap(group.peers.me()) {
                 found(&group, &there).await;
             }
         } else if group.leads() {
@@ -190,7 +149,7 @@ async fn found(group: &Arc<MetaGroup>, servers: &BTreeSet<ServerId>) {
         }
     }
     tracing::info!("JetStream cluster bootstrapping");
-    let voters = Members::voting(servers.iter().copied().take(VOTERS_MAX));
+    let voters = Members::voting(servers.iter().copied());
     if let Err(error) = group.member().form(&voters).await {
         tracing::warn!("JetStream cluster could not be made: {error}");
     }
@@ -229,7 +188,7 @@ async fn take_in(group: &MetaGroup, members: &Members, there: &BTreeSet<ServerId
     for server in group.foreign_servers(&there, members).await {
         there.remove(&server);
     }
-    let wanted = wanted(members, &there);
+    let wanted = with_servers(members, &there);
     if members.voters.len() == 1 && wanted == *members {
         return;
     }
@@ -257,50 +216,10 @@ mod tests {
         assert!(memory.is_banished(7) && !memory.is_banished(1));
     }
 
-    #[test]
-    fn one_of_several_clusters_begins() {
-        let peer = |id, cluster: &str| Peer {
-            id,
-            cluster: cluster.into(),
-            ..Peer::default()
-        };
-        let there = [peer(1, "B"), peer(2, "A"), peer(3, "A")];
-        let both = BTreeSet::from(["A".to_owned(), "B".to_owned()]);
-        assert!(begins(2, &there) && !begins(3, &there) && !begins(1, &there));
-        assert!(begins(1, &there[..1]));
-        assert!(has_all(&both, &there, Duration::ZERO));
-        assert!(!has_all(&both, &there[1..], Duration::ZERO) && has_all(&both, &there[1..], FAR_PATIENCE));
-    }
-
-    #[test]
-    fn a_group_begins_when_the_servers_of_the_routes_are_there() {
-        let soon = Duration::from_millis(300);
-        assert!(is_quorate(3, 3, 2, soon) && !is_quorate(2, 2, 2, soon));
-        assert!(is_quorate(2, 2, 2, PATIENCE) && !is_quorate(2, 2, 3, PATIENCE));
-        assert!(!is_quorate(1, 1, 1, PATIENCE) && !is_quorate(1, 1, 0, PATIENCE));
-        assert!(is_quorate(2, 2, 1, soon), "two servers that name each other");
-        assert!(is_quorate(2, 1, 0, soon), "two clusters of one server");
-        assert!(
-            !is_quorate(3, 1, 1, soon),
-            "servers of other clusters do not count"
-        );
-    }
-
     #[tokio::test]
     async fn a_route_to_itself_names_no_other_server() {
         let route = |text: &str| RouteUrl::parse(text).unwrap();
         assert!(is_own(&route("nats://127.0.0.1:7001"), 7001).await);
         assert!(!is_own(&route("nats://127.0.0.1:7002"), 7001).await);
-    }
-
-    #[test]
-    fn new_servers_are_added_and_five_vote() {
-        let members = wanted(&Members::voting([1, 2, 3]), &set([1, 4]));
-        assert_eq!(members, Members::voting([1, 2, 3, 4]));
-        let members = wanted(&members, &set(1..=7));
-        assert_eq!(
-            (members.voters, members.learners),
-            (vec![set(1..=5)], set([6, 7]))
-        );
     }
 }

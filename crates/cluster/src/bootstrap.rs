@@ -1,0 +1,115 @@
+//! When new servers form the meta group, and who votes in it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use natterjack_raft::member::{Members, ServerId};
+
+/// Wait for all servers that the routes name, after which a majority of them is enough.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Wait for the other configured clusters, which may have no JetStream.
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The surroundings of a server that belongs to no meta group.
+#[derive(Debug, Clone, Default)]
+pub struct View {
+    /// The cluster of each online server with JetStream, this one included.
+    pub online: BTreeMap<ServerId, String>,
+    /// Other servers that the routes name, without those known to have no JetStream.
+    pub routed: usize,
+    /// Clusters that the gateways name.
+    pub clusters: BTreeSet<String>,
+    /// Time since `online` last changed.
+    pub stable_for: Duration,
+    /// Time since JetStream started.
+    pub uptime: Duration,
+}
+
+impl View {
+    /// Whether server `me` proposes a meta group of the online servers now. Only the first server of the first cluster does.
+    #[must_use]
+    pub fn should_bootstrap(&self, me: ServerId) -> bool {
+        let first = self.online.iter().min_by_key(|(id, cluster)| (*cluster, **id));
+        let Some((_, own_cluster)) = first.filter(|(id, _)| **id == me) else {
+            return false;
+        };
+        let online_in = |name: &String| self.online.values().filter(|cluster| *cluster == name).count();
+        let (own, expected) = (online_in(own_cluster), self.routed + 1);
+        let has_servers = own >= expected || (self.stable_for >= ROUTE_TIMEOUT && own > expected / 2);
+        let has_clusters =
+            self.uptime >= GATEWAY_TIMEOUT || self.clusters.iter().all(|name| online_in(name) > 0);
+        self.online.len() >= 2 && has_servers && has_clusters
+    }
+}
+
+/// The meta group's members once the `online` servers have joined. Every server votes, as on nats-server, so any majority can
+/// go on and any server can lead. An offline member stays until it is removed.
+#[must_use]
+pub fn with_servers(members: &Members, online: &BTreeSet<ServerId>) -> Members {
+    let voters = members.voters.last().cloned().unwrap_or_default();
+    Members {
+        voters: vec![&voters | online],
+        learners: &members.learners - online,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Servers 1, 2 and so on, each in the cluster that its letter names.
+    fn view(clusters: &str, routed: usize, stable_for: Duration) -> View {
+        View {
+            online: (1..).zip(clusters.chars().map(String::from)).collect(),
+            routed,
+            stable_for,
+            ..View::default()
+        }
+    }
+
+    #[test]
+    fn all_routed_servers_are_awaited_and_then_a_majority() {
+        for (clusters, routed, at_once, later) in [
+            ("AAA", 2, true, true),
+            ("AA", 2, false, true),
+            ("AA", 3, false, false),
+            ("AA", 1, true, true),
+            ("A", 0, false, false),
+            ("A", 1, false, false),
+            ("AB", 0, true, true),
+            ("ABB", 1, false, false),
+        ] {
+            let after = |time| view(clusters, routed, time).should_bootstrap(1);
+            assert_eq!(
+                (after(Duration::ZERO), after(ROUTE_TIMEOUT)),
+                (at_once, later),
+                "{clusters} {routed}"
+            );
+        }
+    }
+
+    #[test]
+    fn one_server_bootstraps_once_all_clusters_are_online_or_late() {
+        let mut view = view("BAA", 1, Duration::ZERO);
+        view.clusters = ["A".into(), "B".into()].into();
+        assert_eq!(
+            [1, 2, 3].map(|me| view.should_bootstrap(me)),
+            [false, true, false]
+        );
+        view.online.remove(&1);
+        assert!(!view.should_bootstrap(2));
+        view.uptime = GATEWAY_TIMEOUT;
+        assert!(view.should_bootstrap(2));
+    }
+
+    #[test]
+    fn every_online_server_becomes_a_voter() {
+        let mut members = Members::voting(1..=5);
+        members.learners = [6, 9].into();
+        let next = with_servers(&members, &[1, 6, 7].into());
+        assert_eq!(
+            (next.voters, next.learners),
+            (vec![(1..=7).collect()], [9].into())
+        );
+    }
+}

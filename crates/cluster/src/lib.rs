@@ -2,3 +2,4 @@
 #![doc(hidden)]
 
 pub mod bootstrap;
+pub mod identity;

@@ -179,6 +179,14 @@ impl JsAccount {
         let is_known = jetstream.meta.read(|meta| meta.replica(replica.group)).is_some();
         let opened = jetstream.open_replica(&replica, own, &mut assignment).await?;
         let (log, store) = opened;
+        if let Some((Some(_), stored)) = strays::read_label(store.label())
+            && !strays::is_same(&stored, &assignment)
+        {
+            return Err(format!(
+                "folder {:08x} has stream '{} > {}' of another cluster: stop this server and move its store away",
+                assignment.group.0, stored.account, stored.config.name
+            ));
+        }
         let is_alone = replica.members.all().len() == 1;
         let log = JournalLog::open_as(log, is_alone).map_err(|e| e.to_string())?;
         let alone = own.map(|_| Mark::alone(network.me(), log.log()));

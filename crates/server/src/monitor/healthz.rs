@@ -52,6 +52,9 @@ fn cluster(jetstream: &JetStream, only_list: bool) -> Result<(), Ill> {
     if let Some(why) = &status.failure {
         return unavailable(&format!("JetStream meta layer write error: {why}"));
     }
+    if let Some(conflict) = group.foreign_store() {
+        return unavailable(&conflict);
+    }
     if status.leader.is_none() {
         return unavailable("JetStream has not established contact with a meta leader");
     }

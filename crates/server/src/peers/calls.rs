@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use natterjack_cluster::identity;
 use natterjack_raft::member::{ServerId, Transport, Way, agree_for_lost};
 use tokio::time::timeout;
 
@@ -41,6 +42,7 @@ impl Peers {
         let call = Call {
             to: u64::from(what.topic as u8),
             body: what.body,
+            cluster_id: self.cluster_id(),
         };
         if to == self.me {
             let answer = timeout(ASK_MAX, self.answer(to, Item::Ask(call)));
@@ -70,7 +72,10 @@ impl Peers {
     pub(super) async fn answer(&self, from: ServerId, item: Item) -> io::Result<Bytes> {
         let limit = time_limit(&item);
         match item {
-            Item::Raft(Call { to, body }) => {
+            Item::Raft(call) | Item::Ask(call) if identity::conflict(self.cluster_id(), call.cluster_id) => {
+                Err(io::Error::other("the server belongs to another cluster"))
+            }
+            Item::Raft(Call { to, body, .. }) => {
                 let seat = self.seats.lock().get(&to).cloned();
                 let seat = seat.ok_or_else(|| io::Error::other("the group is not here"))?;
                 // Limit calls per group, so that a stuck group rejects calls instead of queueing them.
@@ -78,7 +83,7 @@ impl Peers {
                 let answer = timeout(limit, seat.member.answer_from(from, body));
                 answer.await.map_err(|_| late())?
             }
-            Item::Ask(Call { to, body }) => {
+            Item::Ask(Call { to, body, .. }) => {
                 let handler = self.handlers.lock().get(&to).cloned();
                 let handler = handler.ok_or_else(|| io::Error::other("nobody answers this"))?;
                 handler(from, body).await
@@ -96,6 +101,7 @@ impl Transport for PeerTransport {
         let call = Call {
             to: self.group,
             body: request,
+            cluster_id: self.peers.cluster_id(),
         };
         self.peers.call(to, way, Item::Raft(call)).await
     }

@@ -86,6 +86,9 @@ pub(super) struct Beat {
     /// Whether its link is much slower than those between the others.
     #[prost(bool, tag = "12")]
     pub(super) has_slow_link: bool,
+    /// Id of its cluster's bootstrap.
+    #[prost(fixed64, tag = "13")]
+    pub(super) cluster_id: u64,
 }
 
 /// A request, to the member of a group or about a topic.
@@ -95,6 +98,9 @@ pub(super) struct Call {
     pub(super) to: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) body: Bytes,
+    /// Id of the bootstrap of the caller's cluster.
+    #[prost(fixed64, tag = "3")]
+    pub(super) cluster_id: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]

@@ -28,6 +28,8 @@ struct Known {
     heard: Option<Duration>,
     round_trip: Option<Duration>,
     refuses: bool,
+    /// Whether its store belongs to another bootstrap.
+    is_foreign: bool,
     /// Connections that are open in its present run.
     lanes: usize,
     beat: Beat,
@@ -38,7 +40,7 @@ struct Known {
 
 impl Known {
     fn is_online(&self, now: Duration) -> bool {
-        let is_there = !self.refuses && !self.beat.is_leaving;
+        let is_there = !self.refuses && !self.is_foreign && !self.beat.is_leaving;
         is_there
             && self
                 .heard
@@ -154,6 +156,23 @@ impl Directory {
         }
     }
 
+    /// Notes whether `id` belongs to another bootstrap. Returns whether that has changed.
+    pub(super) fn set_foreign(&mut self, id: ServerId, is_foreign: bool) -> bool {
+        let known = self.servers.get_mut(&id);
+        known.is_some_and(|known| std::mem::replace(&mut known.is_foreign, is_foreign) != is_foreign)
+    }
+
+    /// Names of the connected servers of `cluster` that belong to another bootstrap.
+    pub(super) fn foreign_names(&self, cluster: &str) -> Vec<String> {
+        let foreign = self.connected_in(cluster).filter(|known| known.is_foreign);
+        foreign.map(|known| known.hello.name.clone()).collect()
+    }
+
+    fn connected_in(&self, cluster: &str) -> impl Iterator<Item = &Known> {
+        let servers = self.servers.values();
+        servers.filter(move |known| known.lanes > 0 && known.hello.cluster == cluster)
+    }
+
     /// A number that changes whenever a server comes, goes, restarts or leads other groups.
     pub(super) fn fingerprint(&self, now: Duration) -> u64 {
         let mut hasher = DefaultHasher::new();
@@ -171,7 +190,7 @@ impl Directory {
             let heard = Heard {
                 at: known.heard?,
                 incarnation: known.hello.incarnation,
-                refuses: known.refuses,
+                refuses: known.refuses || known.is_foreign,
                 leads: known.leads.contains(&group),
             };
             Some((id, heard))
@@ -187,9 +206,7 @@ impl Directory {
                 best: round_trips::from_wire(known.beat.best_round_trip_ms),
             })
         };
-        let servers = self.servers.values();
-        let connected = servers.filter(|known| known.lanes > 0 && known.hello.cluster == cluster);
-        connected.filter_map(measured).collect()
+        self.connected_in(cluster).filter_map(measured).collect()
     }
 
     /// Online servers with full disks.

@@ -10,6 +10,7 @@ mod accept;
 mod calls;
 mod channel;
 mod client;
+mod cluster_id;
 mod dial;
 mod frames;
 mod known;
@@ -161,6 +162,7 @@ pub(crate) struct Peers {
     cluster: Option<Arc<Cluster>>,
     me: ServerId,
     incarnation: u64,
+    cluster_id: AtomicU64,
     started: Instant,
     /// Address of the port for JetStream peers; without one they use the ports of routes and gateways.
     listening: Option<SocketAddr>,
@@ -264,6 +266,7 @@ impl Peers {
             server: server.map(Arc::downgrade).unwrap_or_default(),
             cluster: server.and_then(|server| server.cluster.get().cloned()),
             incarnation: rand::random::<u64>().max(1),
+            cluster_id: AtomicU64::default(),
             started: Instant::now(),
             listening,
             is_disk_full: AtomicBool::new(false),
@@ -501,6 +504,7 @@ impl Peers {
         Beat {
             best_round_trip_ms: round_trips::to_wire(link.best),
             has_slow_link: link.is_slow,
+            cluster_id: self.cluster_id(),
             disk_full: self.is_disk_full.load(Ordering::Relaxed),
             disk_hangs: self.is_disk_hung.load(Ordering::Relaxed),
             is_off: self.is_removed(),
@@ -517,6 +521,7 @@ impl Peers {
     }
 
     fn heard(&self, from: ServerId, incarnation: u64, beat: Beat) {
+        self.check_cluster_id(from, beat.cluster_id);
         self.directory.lock().beat(from, incarnation, beat, self.now());
     }
 

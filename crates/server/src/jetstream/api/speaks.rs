@@ -159,6 +159,8 @@ impl ApiTask {
             return;
         };
         match self.speaks(&group, call) {
+            // Its answers would race those of the cluster that serves.
+            _ if group.lacks_leader() && group.foreign_store().is_some() => {}
             AnswerRole::Answer => self.serve_here(request, call, Some(&group)).await,
             AnswerRole::Silent => self.defer(&group, request, call),
             AnswerRole::Refuse(error) => {

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use natterjack_cluster::bootstrap::{View, with_servers};
+use natterjack_cluster::identity;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_raft::member::{Members, ServerId};
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ const BANISHED: Duration = Duration::from_secs(300);
 pub(super) struct Memory {
     /// Servers that asked this one to belong to a group, and when.
     promised: Mutex<Option<(ServerId, Instant)>>,
+    /// The id that this server proposes for a cluster without one.
+    proposed_id: OnceLock<u64>,
     /// Servers that were removed.
     removed: Mutex<Vec<(ServerId, Instant)>>,
 }
@@ -122,6 +125,7 @@ pub(super) async fn look_after(group: Weak<MetaGroup>) {
                 found(&group, &there).await;
             }
         } else if group.leads() {
+            group.commit_cluster_id().await;
             take_in(&group, &members, &there).await;
             group.replace_lost().await;
         }
@@ -156,18 +160,38 @@ async fn found(group: &Arc<MetaGroup>, servers: &BTreeSet<ServerId>) {
 }
 
 impl MetaGroup {
-    /// Servers of other clusters that are `there` and have a group of their own: this group does not mix its streams with
-    /// theirs.
+    /// Gives the cluster its id, unless it has one.
+    async fn commit_cluster_id(&self) {
+        // Read before the state: a leader has applied all entries of earlier terms, and the entry is valid only in this one.
+        let Some(term) = self.leading_term() else { return };
+        if self.read(identity::of) == identity::UNKNOWN {
+            // The same id at each attempt, since an earlier one may still be committed.
+            let id = self
+                .memory
+                .proposed_id
+                .get_or_init(|| rand::random_range(1..=u64::MAX));
+            let _repeated = self.propose_in(term, &identity::entry(*id)).await;
+        }
+    }
+
+    /// Says what to do, if this server has no meta leader because its store belongs to another cluster.
+    pub(crate) fn foreign_store(&self) -> Option<String> {
+        self.peers.cluster_conflict().filter(|_| !self.is_current())
+    }
+
+    /// Online servers that have, or may have, a meta group of their own: this group does not mix its streams with theirs.
     async fn foreign_servers(&self, there: &BTreeSet<ServerId>, members: &Members) -> Vec<ServerId> {
         let (own, known) = (self.cluster(), members.all());
         let mut foreign = Vec::new();
         for peer in self.peers.all() {
-            if peer.cluster == own || known.contains(&peer.id) || !there.contains(&peer.id) {
+            if known.contains(&peer.id) || !there.contains(&peer.id) {
                 continue;
             }
             let theirs = self.ask::<BTreeSet<ServerId>>(peer.id, &Question::Members).await;
-            // A server that does not answer is asked again.
-            if theirs.is_none_or(|theirs| !theirs.is_empty() && theirs.is_disjoint(&known)) {
+            // A server with another cluster id does not answer, nor does one that is starting. Both are asked again.
+            if theirs
+                .is_none_or(|theirs| peer.cluster != own && !theirs.is_empty() && theirs.is_disjoint(&known))
+            {
                 foreign.push(peer.id);
             }
         }

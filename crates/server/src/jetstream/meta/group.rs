@@ -1,19 +1,20 @@
 //! This server's part in the meta group: proposes changes of the list of streams, and applies committed ones in the order of
 //! the log. Decides nothing about streams.
 
+mod snapshots;
+
 use std::collections::HashMap;
-use std::future::ready;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use natterjack_cluster::identity;
 use natterjack_jetstream::meta::{Applied, CLUSTER_GROUP, Entry, Registry};
 use natterjack_jsapi::GoTime;
 use natterjack_raft::Member;
-use natterjack_raft::copy::{Head, Pinned};
 use natterjack_raft::member::{
-    Event, Extent, Flight, JournalLog, Lack, LogStorage as _, Mark, ServerId, Start, Status, What,
+    Event, Extent, Flight, JournalLog, LogStorage as _, Mark, ServerId, Start, Status, What,
 };
 use natterjack_store::{EntryBody, LogIndex};
 use parking_lot::Mutex;
@@ -21,7 +22,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::super::JetStream;
 use super::super::host::Host;
-use super::catching_up::{RemoteCopy, Wanted, lenders, saved};
 use super::consumer_names::ConsumerNames;
 use super::copies::Copies;
 use super::founding::Memory;
@@ -32,10 +32,6 @@ use crate::spawn::vital;
 
 /// Number of the meta group among all groups of the cluster.
 pub(super) const META: u64 = 0;
-/// Changes after which the whole list is saved.
-const CHANGES_MAX: u64 = 1_000;
-/// Age of the oldest unsaved change at which the list is saved.
-const AGE_MAX: Duration = Duration::from_secs(60);
 /// Time after its start during which a server does not report a missing leader.
 const BEGINNING: Duration = Duration::from_secs(10);
 /// Time without a leader before that is reported: mostly an election is under way.
@@ -147,6 +143,7 @@ impl MetaGroup {
                 (registry, mark.unwrap_or_default())
             }
         };
+        peers.set_cluster_id(identity::of(&registry));
         if let Some(why) = log.log().damage() {
             tracing::error!("The list of streams is taken from other servers, as {why}");
         } else if mark.at.is_none() && log.extent() == Extent::default() {
@@ -321,14 +318,23 @@ impl MetaGroup {
     /// # Errors
     /// [`Lost`] when this server does not lead, or stops leading meanwhile: the entry may still come.
     pub(crate) async fn propose(&self, entry: &Entry) -> Result<(u64, Applied), Lost> {
+        self.propose_in(self.leading_term().ok_or(Lost)?, entry).await
+    }
+
+    pub(super) fn leading_term(&self) -> Option<u64> {
+        self.state.lock().leads
+    }
+
+    /// The same as [`Self::propose`], as the leader of `term` only.
+    pub(super) async fn propose_in(&self, term: u64, entry: &Entry) -> Result<(u64, Applied), Lost> {
         let (sender, receiver) = oneshot::channel();
-        let (term, flight) = {
+        let flight = {
             let mut state = self.state.lock();
-            let term = state.leads.ok_or(Lost)?;
+            state.leads.filter(|leads| *leads == term).ok_or(Lost)?;
             state.proposals += 1;
             let flight = state.proposals;
             state.waiting.insert(flight, sender);
-            (term, flight)
+            flight
         };
         let body = EntryBody::Command(entry.encode());
         self.member().propose(term, body, Flight(flight));
@@ -345,6 +351,10 @@ impl MetaGroup {
                     return self.stop_before(at);
                 }
                 self.member().applied(at);
+                if self.peers.set_cluster_id(self.read(identity::of)) {
+                    // After a restart the id is needed before any leader confirms entries of the log.
+                    self.read(|registry| self.save(registry));
+                }
                 self.applied.send_replace(at.0);
             }
             Event::Refused { flight, .. } => drop(self.state.lock().waiting.remove(&flight.0)),
@@ -414,120 +424,6 @@ impl MetaGroup {
             let _gone = waiting.send((at.0, applied));
         }
         Ok(())
-    }
-
-    /// The present list, for a server that needs a copy.
-    pub(super) fn pin_list(&self) -> Option<Pinned> {
-        let state = self.state.lock();
-        let mark = self.member().mark();
-        let at = mark.at?.index;
-        let mut bytes = state.registry.encode();
-        mark.encode(&mut bytes);
-        let head = Head {
-            state: bytes.into(),
-            ..Head::default()
-        };
-        Some(Pinned {
-            at,
-            head,
-            messages: None,
-        })
-    }
-
-    /// Takes the list over from another server, since the log does not bring all of it any more, and starts a member anew from
-    /// there.
-    ///
-    /// # Errors
-    /// A text for the log. The member goes on as it was.
-    pub(super) async fn catch_up(&self, jetstream: &JetStream, lack: Lack) -> Result<(), String> {
-        let servers = lenders(lack, self.peers.all().into_iter().map(|peer| peer.id));
-        tracing::info!("The list of streams is too far behind for the log: it is copied from another server");
-        let wanted = Wanted {
-            at_least: lack.at,
-            ..Wanted::default()
-        };
-        let begun = RemoteCopy::begin(self, META, &servers, wanted).await;
-        let (_, head) = begun.map_err(|e| e.to_string())?;
-        let (state, mark, at) = head.read()?;
-        let registry = Registry::decode(&state).ok_or("the list came damaged")?;
-        let (old, life) = {
-            let mut part = self.part.lock();
-            part._hosted = None;
-            part.life += 1;
-            (Arc::clone(&part.member), part.life)
-        };
-        old.stop().await;
-        self.log.log().save(at, &head.state);
-        saved(|| ready(Some(self.log.log().saved() >= at))).await?;
-        self.replace(registry, jetstream);
-        let member = start_member(&self.peers, &self.log, mark, life, self.told.clone()).await;
-        let member = member.map_err(|e| e.to_string())?;
-        *self.part.lock() = Part {
-            _hosted: Some(self.peers.host(META, Arc::clone(&member))),
-            member,
-            life,
-            unreadable: None,
-        };
-        self.applied.send_replace(at.0);
-        Ok(())
-    }
-
-    /// Replaces the present list by `registry`.
-    fn replace(&self, registry: Registry, jetstream: &JetStream) {
-        let mut state = self.state.lock();
-        for old in state.registry.streams() {
-            if registry.group(old.group).is_none() {
-                jetstream.strike(old);
-            }
-        }
-        for assigned in registry.streams() {
-            jetstream.note(assigned);
-        }
-        state.registry = registry;
-        (state.changes, state.change_bytes, state.since, state.leads) = (0, 0, None, None);
-        state.waiting.clear();
-    }
-
-    /// Saves the list if that is due.
-    pub(crate) fn save_if_due(&self) {
-        let mut state = self.state.lock();
-        let old = state.since.is_some_and(|since| since.elapsed() >= AGE_MAX);
-        let is_pinning = self.log.log().is_pinning();
-        if is_pinning && state.changes == 0 {
-            // Only a server that is away lacks entries: it takes the list over when it is back.
-            let member = self.member();
-            member.let_go(member.mark());
-        }
-        let pinning = is_pinning && state.changes > 0;
-        if old || pinning || state.changes >= CHANGES_MAX {
-            self.write_down(&mut state);
-        }
-    }
-
-    /// Saves the list if it has changed since the last time, and ends this server's part in the group.
-    pub(crate) async fn stop(&self) {
-        {
-            let mut state = self.state.lock();
-            if state.changes > 0 {
-                self.write_down(&mut state);
-            }
-        }
-        self.member().stop().await;
-        self.has_stopped.store(true, Ordering::Release);
-        self.held.clear();
-    }
-
-    fn write_down(&self, state: &mut State) {
-        // An entry may have been applied that the mark does not have yet: applied again, it is void.
-        let mark = self.member().mark();
-        let Some(at) = mark.at else { return };
-        let begun = Instant::now();
-        let mut bytes = state.registry.encode();
-        mark.encode(&mut bytes);
-        (state.saved_at, state.saving_took) = (Some(clock::wall()), begun.elapsed());
-        self.log.log().save(at.index, &bytes);
-        self.member().checkpointed(mark);
-        (state.changes, state.change_bytes, state.since) = (0, 0, None);
     }
 
     /// Gives the leader of the group, once for each change.

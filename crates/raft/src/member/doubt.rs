@@ -36,6 +36,8 @@ struct State {
     goal: Option<LogIndex>,
     /// Longest log of all members, if all have answered and none leads.
     longest: Option<Option<Position>>,
+    /// The last server that asked for a vote. A member that knows no others learns them from it.
+    candidate: Option<ServerId>,
 }
 
 /// Recovery of such a member.
@@ -91,6 +93,10 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             || state.longest.is_some_and(|longest| last >= longest)
     }
 
+    pub(super) fn note_candidate(&self, candidate: Option<ServerId>) {
+        self.state.lock().candidate = candidate;
+    }
+
     /// Notes that the member has everything again.
     pub(super) fn trust(&self) {
         let mut state = self.state.lock();
@@ -139,9 +145,28 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             members.all()
         };
         if all.is_empty() {
+            let longest = self.discover_longest().await;
+            self.state.lock().longest = longest.map(Some);
             return false;
         }
         self.ask_all(&all).await
+    }
+
+    /// Asks the last candidate, and every server that an answer names. Returns the end of the longest log if all answer and none leads.
+    async fn discover_longest(&self) -> Option<Position> {
+        let mut unasked = BTreeSet::from([self.state.lock().candidate?]);
+        let (mut asked, mut longest) = (BTreeSet::from([self.me]), self.storage.extent().last);
+        while let Some(server) = unasked.pop_first() {
+            asked.insert(server);
+            let answer = self.ask(server).await.filter(|answer| !answer.leads)?;
+            if answer.last().is_some() && answer.servers.is_empty() {
+                // An earlier version does not name its servers.
+                return None;
+            }
+            longest = longest.max(answer.last());
+            unasked.extend(answer.servers.into_iter().filter(|id| !asked.contains(id)));
+        }
+        longest
     }
 
     /// Asks all members for the end of their logs. Returns whether there is nobody to ask.
@@ -157,7 +182,8 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             };
         }
         self.state.lock().longest = longest;
-        if longest == Some(None) {
+        // A lost member may have the only copy, which an empty group would replace if that member ever returns.
+        if longest == Some(None) && !answers.iter().flatten().any(|answer| answer.is_lost) {
             // No server has data of the group: it was never formed, or all is lost.
             let nodes = all
                 .iter()

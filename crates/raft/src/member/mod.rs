@@ -52,6 +52,8 @@ pub use network::{Transport, Way};
 pub use reporter::{Event, Flight, Inbox, Refusal, What};
 pub use settings::LEASE_MS;
 pub use stand_in::agree as agree_for_lost;
+#[doc(hidden)]
+pub use stand_in::report_lost;
 pub use storage::{Done, Extent, LogStorage, Record};
 
 use doubt::Doubt;
@@ -438,6 +440,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     async fn handle(&self, call: Call) -> io::Result<Bytes> {
         let ended = |error: &dyn fmt::Display| io::Error::other(error.to_string());
+        let sender = call.sender();
         let reply = match call {
             Call::Append(append) => {
                 self.everywhere.store(append.everywhere, Ordering::Relaxed);
@@ -458,6 +461,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 reply?
             }
             Call::Ask(ask) if !self.doubt.permits(ask.last()) => {
+                self.doubt.note_candidate(sender);
                 Reply::refused(self.reporter.vote(), self.doubt.storage.extent().last)
             }
             Call::Hand(_) if self.doubt.is_open() => Reply::Handed(false),
@@ -467,7 +471,9 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                     self.act(Act::Beat);
                 }
                 let last = self.doubt.storage.extent().last;
-                Reply::Here(Here::new(self.reporter.leads().is_some(), last))
+                let mut here = Here::new(self.reporter.leads().is_some(), last);
+                here.servers.extend(self.status().members.all());
+                Reply::Here(here)
             }
             Call::Ask(ask) if ask.pre => self.voter.pre_vote(&ask.into_raft()?),
             Call::Ask(ask) => self.voter.vote(ask.into_raft()?).await?,

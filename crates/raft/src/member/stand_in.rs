@@ -1,5 +1,5 @@
-//! Answers in place of permanently lost members, so that the remaining ones have a quorum. Only for a rescue that an
-//! operator requests: entries that only lost members had are gone then.
+//! Answers in place of permanently lost members, so that the remaining ones have a quorum. Only after an operator's
+//! rescue or removal: entries that only lost members had are gone then.
 
 use std::io;
 
@@ -25,4 +25,16 @@ pub fn agree(request: Bytes) -> io::Result<Bytes> {
         Call::Where(_) => Reply::Here(Here::new(false, None)),
     };
     Ok(Response { reply: Some(reply) }.encode_to_vec().into())
+}
+
+/// Answers `request` if a recovering member asks for the end of a lost member's log, so that it stops waiting for that one.
+#[must_use]
+pub fn report_lost(request: Bytes) -> Option<Bytes> {
+    let Call::Where(_) = Call::from_request(request).ok()? else {
+        return None;
+    };
+    let mut here = Here::default();
+    here.is_lost = true;
+    let reply = Some(Reply::Here(here));
+    Some(Response { reply }.encode_to_vec().into())
 }

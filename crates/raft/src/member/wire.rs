@@ -199,6 +199,12 @@ pub(super) struct Here {
     pub(super) leads: bool,
     #[prost(message, optional, tag = "2")]
     last: Option<LogId>,
+    /// The servers that its log names.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub(super) servers: Vec<u64>,
+    /// Whether this answer is made up for a lost member, whose log is unknown.
+    #[prost(bool, tag = "4")]
+    pub(super) is_lost: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
@@ -436,7 +442,11 @@ impl Append {
 impl Here {
     pub(super) fn new(leads: bool, last: Option<Position>) -> Self {
         let last = last.map(|last| log_id(last.to_raft()));
-        Self { leads, last }
+        Self {
+            leads,
+            last,
+            ..Self::default()
+        }
     }
 
     /// The last entry.

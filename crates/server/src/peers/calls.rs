@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use natterjack_cluster::identity;
-use natterjack_raft::member::{ServerId, Transport, Way, agree_for_lost};
+use natterjack_raft::member::{ServerId, Transport, Way};
 use tokio::time::timeout;
 
 use super::frames::{Call, Item};
@@ -63,7 +63,11 @@ impl Peers {
     }
 
     async fn call(&self, to: ServerId, way: Way, item: Item) -> io::Result<Bytes> {
-        let session = self.sessions.lock().for_calls(to, way).ok_or_else(away)?;
+        let session = self.sessions.lock().for_calls(to, way);
+        let Some(session) = session else {
+            self.unreachable.lock().insert(to);
+            return Err(away());
+        };
         let answer = timeout(time_limit(&item), session.call(item));
         answer.await.map_err(|_| late())?
     }
@@ -95,8 +99,8 @@ impl Peers {
 
 impl Transport for PeerTransport {
     async fn call(&self, to: ServerId, request: Bytes, way: Way) -> io::Result<Bytes> {
-        if self.peers.is_stood_in_for(to, self.group) {
-            return agree_for_lost(request);
+        if let Some(answer) = self.peers.answer_for_lost(to, self.group, &request) {
+            return answer;
         }
         let call = Call {
             to: self.group,

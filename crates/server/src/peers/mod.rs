@@ -176,6 +176,9 @@ pub(crate) struct Peers {
     lost_hubs: Mutex<Vec<String>>,
     /// Until when servers that are away count as agreeing, milliseconds since the start; 0 while they do not.
     rescue_until: AtomicU64,
+    /// Servers that a call has found no channel to. The directory lacks those that were lost before this server started.
+    unreachable: Mutex<BTreeSet<ServerId>>,
+    lost: ArcSwap<BTreeSet<ServerId>>,
     /// Servers with full disks, this one among them.
     full: ArcSwap<BTreeSet<ServerId>>,
     link: Mutex<OwnLink>,
@@ -275,6 +278,8 @@ impl Peers {
             is_leaving: AtomicBool::new(false),
             lost_hubs: Mutex::default(),
             rescue_until: AtomicU64::new(0),
+            unreachable: Mutex::default(),
+            lost: ArcSwap::default(),
             full: ArcSwap::default(),
             link: Mutex::default(),
             sessions: Mutex::default(),

@@ -1,26 +1,23 @@
-//! Rescue of a cluster that has lost most of its servers for good: for a while, as many absent servers count as agreeing as a
-//! quorum lacks. Groups can then elect leaders and get other servers. Data that only the lost servers had is gone.
+//! Lets groups go on without servers that are lost for good: those that were removed from the cluster, and during a rescue all
+//! offline ones. Answers in their place, as [`quorum`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_raft::member::{Heard, Members, ServerId};
+use bytes::Bytes;
+use natterjack_cluster::quorum;
+use natterjack_raft::member::{Heard, Members, ServerId, agree_for_lost, report_lost};
 
 use super::Peers;
 
 /// A rescue ends after this long at the latest.
 const RESCUE_MAX: Duration = Duration::from_secs(5 * 60);
 
-/// Voters that have to be counted as agreeing for a quorum, where `there` are.
-fn stand_ins(members: &Members, there: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
-    let mut lost = BTreeSet::new();
-    for set in &members.voters {
-        let lacking = (set.len() / 2 + 1).saturating_sub(set.intersection(there).count());
-        lost.extend(set.difference(there).take(lacking).copied());
-    }
-    lost
-}
+/// Silence after which a removed server counts as lost. One that still runs hands its replicas over.
+const LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Peers {
     /// Has groups go on without servers that are away.
@@ -58,25 +55,67 @@ impl Peers {
     pub(crate) fn has_stranded(&self) -> bool {
         let there = self.there();
         let seats = self.seats();
-        let mut members = seats.iter().map(|seat| seat.member.status().members);
-        members.any(|members| !stand_ins(&members, &there).is_empty())
+        seats
+            .iter()
+            .any(|seat| quorum::needs_rescue(&seat.member.status(), &there))
     }
 
-    /// Whether server `to` counts as agreeing in `group`.
-    pub(super) fn is_stood_in_for(&self, to: ServerId, group: u64) -> bool {
-        if !self.is_rescuing() {
-            return false;
+    /// Servers that groups here may wait for, and that have been silent for a while.
+    pub(crate) fn silent(&self) -> BTreeSet<ServerId> {
+        let mut silent = self.unreachable.lock().clone();
+        silent.retain(|_| self.now() >= LOST_AFTER);
+        for peer in self.all() {
+            if peer.is_online || peer.last_heard < LOST_AFTER {
+                silent.remove(&peer.id);
+            } else {
+                silent.insert(peer.id);
+            }
         }
-        let seat = self.seats.lock().get(&group).cloned();
-        seat.is_some_and(|seat| stand_ins(&seat.member.status().members, &self.there()).contains(&to))
+        silent
+    }
+
+    /// Silent servers that were removed from the cluster.
+    pub(crate) fn lost(&self) -> Arc<BTreeSet<ServerId>> {
+        self.lost.load_full()
+    }
+
+    pub(crate) fn set_lost(&self, lost: BTreeSet<ServerId>) {
+        self.lost.store(Arc::new(lost));
+    }
+
+    /// Voters of a group that count as agreeing.
+    fn stand_ins(&self, members: &Members) -> BTreeSet<ServerId> {
+        if self.is_rescuing() {
+            return quorum::in_rescue(members, &self.there());
+        }
+        let lost = self.lost.load();
+        let offline = lost
+            .iter()
+            .copied()
+            .filter(|id| members.is_voter(*id) && !self.is_online(*id));
+        quorum::after_removal(members, &offline.collect())
+    }
+
+    /// Answers `request` of `group` in place of server `to`, if that is lost.
+    pub(super) fn answer_for_lost(
+        &self,
+        to: ServerId,
+        group: u64,
+        request: &Bytes,
+    ) -> Option<io::Result<Bytes>> {
+        if !(self.is_rescuing() || self.lost.load().contains(&to)) || self.is_online(to) {
+            return None;
+        }
+        let seat = self.seats.lock().get(&group).cloned()?;
+        if self.stand_ins(&seat.member.status().members).contains(&to) {
+            return Some(agree_for_lost(request.clone()));
+        }
+        report_lost(request.clone()).map(Ok)
     }
 
     /// Has elections take servers that count as agreeing for ones that are there.
     pub(super) fn stand_in(&self, members: &Members, heard: &mut BTreeMap<ServerId, Heard>) {
-        if !self.is_rescuing() {
-            return;
-        }
-        for id in stand_ins(members, &self.there()) {
+        for id in self.stand_ins(members) {
             let heard = heard.entry(id).or_default();
             heard.at = self.now();
             (heard.refuses, heard.leads) = (false, false);
@@ -89,22 +128,5 @@ impl Peers {
             self.rescue_until.store(0, Ordering::Release);
             tracing::warn!("The JetStream rescue is over: servers that are away do not count any more");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_more_servers_are_stood_in_for_than_a_quorum_lacks() {
-        let members = Members::voting([1, 2, 3, 4, 5]);
-        let lost = |there: &[u64]| stand_ins(&members, &there.iter().copied().collect());
-        assert_eq!(lost(&[1, 2, 3]), BTreeSet::new());
-        assert_eq!(lost(&[2, 5]), BTreeSet::from([1]));
-        assert_eq!(lost(&[5]), BTreeSet::from([1, 2]));
-        let mut joint = Members::voting([1, 2, 3]);
-        joint.voters.push([1, 4].into());
-        assert_eq!(stand_ins(&joint, &[1].into()), BTreeSet::from([2, 4]));
     }
 }

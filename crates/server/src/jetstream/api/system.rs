@@ -278,11 +278,13 @@ impl ApiTask {
             |wanted: i64| usize::try_from(wanted).is_ok_and(|wanted| (1..=quorum).contains(&wanted));
         let refusal = match self.read::<Rescue>(asked, "JSApiMetaRescueRequest") {
             Err(error) => Some(error),
+            // With a new disk it knows no members, and the others may need its vote.
+            Ok(wanted) if status.doubts && status.leader.is_none() && wanted.quorum_needed > 0 => None,
             Ok(_) if !members.is_voter(group.peers.me()) => refuse("raft: not a voting member"),
             Ok(wanted) if !is_lower(wanted.quorum_needed) => {
                 refuse("raft: rescue quorum must be between 1 and current quorum")
             }
-            Ok(_) if !group.peers.has_stranded() => refuse("raft: leader is known"),
+            Ok(_) if !group.peers.has_stranded() && !group.lacks_leader() => refuse("raft: leader is known"),
             Ok(_) => None,
         };
         let kind = "meta_rescue_response";

@@ -129,6 +129,7 @@ pub(super) async fn look_after(group: Weak<MetaGroup>) {
             take_in(&group, &members, &there).await;
             group.replace_lost().await;
         }
+        group.find_lost_servers().await;
         drop(group);
         clock::pause(LOOK).await;
     }

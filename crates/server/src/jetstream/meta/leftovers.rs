@@ -66,7 +66,7 @@ async fn remove(group: &MetaGroup, jetstream: &JetStream, number: u64) -> Result
 }
 
 /// Whether this server has the list as its leader has it now.
-async fn is_current(group: &MetaGroup) -> bool {
+pub(super) async fn is_current(group: &MetaGroup) -> bool {
     let status = group.status();
     let Some(leader) = status.leader.filter(|_| !status.doubts) else {
         return false;

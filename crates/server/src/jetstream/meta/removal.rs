@@ -5,9 +5,9 @@ use std::sync::Arc;
 use natterjack_jsapi::{ApiError, errors, request};
 use natterjack_raft::member::{Members, ServerId, server_key};
 
-use super::advisories;
 use super::group::MetaGroup;
 use super::questions::Question;
+use super::{advisories, leftovers};
 
 impl MetaGroup {
     /// The member of the meta group that a request names; its `peer_id` counts before its `peer`.
@@ -49,6 +49,20 @@ impl MetaGroup {
         changed.map_err(|_| errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT)?;
         let _told = self.ask::<()>(server, &Question::Removed).await;
         Ok(())
+    }
+
+    /// Tells the groups here which silent servers were removed, so that they stop counting on them.
+    pub(super) async fn find_lost_servers(&self) {
+        let silent = self.peers.silent();
+        let removed = || &silent - &self.status().members.all();
+        // A server that has only just joined may be missing in an outdated membership.
+        let known = self.peers.lost();
+        let is_confirmed = !removed().is_subset(&known) && leftovers::is_current(self).await;
+        self.peers.set_lost(if is_confirmed {
+            removed()
+        } else {
+            &removed() & &known
+        });
     }
 
     /// Notes that this server was removed.

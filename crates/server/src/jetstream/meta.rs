@@ -21,6 +21,7 @@ mod leftovers;
 mod questions;
 mod quorum;
 mod removal;
+mod repair;
 mod restoring;
 mod serving;
 mod usage;
@@ -75,6 +76,10 @@ async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     jetstream.keep_task(vital(
         "The maintenance of the cluster's membership",
         founding::look_after(weak),
+    ));
+    jetstream.keep_task(vital(
+        "The repair of assignments",
+        repair::run(Arc::downgrade(&group)),
     ));
     let clearing = leftovers::clear(Arc::downgrade(&group), Arc::downgrade(&jetstream));
     jetstream.keep_task(vital("The removal of old replicas", clearing));

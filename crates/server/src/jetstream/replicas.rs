@@ -351,6 +351,7 @@ impl JetStream {
     pub(super) async fn remove_stored(
         &self,
         group: u64,
+        cause: &str,
         is_gone: impl FnOnce(GoTime) -> bool,
     ) -> Result<(), String> {
         let Some(local) = self.meta.read(|local| local.replica(group)) else {
@@ -363,14 +364,21 @@ impl JetStream {
         let kept = log
             .checkpoint()
             .and_then(|(_, state)| StreamGroup::kept_config(state));
-        let labelled = || strays::read_label(messages.label()).map(|(_, made)| made.created);
+        let label = strays::read_label(messages.label()).map(|(_, stream)| stream);
+        let labelled = || label.as_ref().map(|stream| stream.created);
         let created = kept.map(|(_, created)| created).or_else(labelled);
         if !created.is_some_and(is_gone) {
             return Err("its stream may still exist".into());
         }
         self.forget_replica(group, local).await;
+        let name = label.map_or_else(
+            || format!("group {group}"),
+            |stream| format!("stream '{} > {}'", stream.account, stream.config.name),
+        );
+        let count = messages.state().msgs;
         log.release();
         messages.destroy();
+        tracing::info!("Removed the replica of {name} with {count} messages at its last checkpoint: {cause}");
         Ok(())
     }
 

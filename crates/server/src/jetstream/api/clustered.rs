@@ -370,6 +370,8 @@ impl ApiTask {
         if !is_moved {
             later.group.check_growth(&assigned, &config).await?;
         }
+        // Between the two entries of a scale-down, the stream seems to lack replicas.
+        let no_repairs = later.group.assigning.read().await;
         // A stream may have too few replicas after servers were removed without a replacement.
         let is_short = usize::try_from(config.num_replicas).is_ok_and(|all| all > assigned.members.len());
         if is_short || config.num_replicas != assigned.config.num_replicas || is_moved {
@@ -382,6 +384,7 @@ impl ApiTask {
             config: Box::new(config),
         };
         let index = later.group.commit(&entry, errors::CLUSTER_NOT_AVAIL).await?;
+        drop(no_repairs);
         let assigned = self.stream_of_list(&later.group, name)?;
         audit::stream_action(&mut self.wire, &self.account, name, "UPDATED", "modify");
         tokio::spawn(later.served(assigned, index, Changed::Updated));

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use natterjack_cluster::repair::Repair;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::request::{Move, RemovePeer, StepDown};
 use natterjack_jsapi::response;
@@ -229,7 +230,7 @@ async fn remove_peer(account: &JsAccount, group: &MetaGroup, peer: &str, name: &
     let assigned = listed(account, group, name)?;
     let gone = group.server(peer).filter(|id| assigned.members.contains(id));
     let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
-    let replaced = group.replace_server(&assigned, gone).await;
+    let replaced = group.replace_server(&assigned, gone, false).await;
     replaced.map_err(|error| {
         if error == errors::CLUSTER_NOT_AVAIL {
             error
@@ -272,7 +273,8 @@ impl MetaGroup {
         let members = if is_moved {
             self.choose_near(cluster, None, config).await?
         } else {
-            let mut keep = self.by_use(assigned);
+            let leader = self.stream_leader(assigned).await;
+            let mut keep = self.by_use(assigned, leader.map_or(assigned.preferred, |(id, _)| id));
             keep.truncate(usize::try_from(config.num_replicas).unwrap_or(1));
             self.choose(config, &keep, &[]).await?
         };
@@ -305,13 +307,26 @@ impl MetaGroup {
         let back = Entry::Return {
             group: assigned.group,
         };
+        let _no_repairs = self.assigning.read().await;
         self.commit(&back, none).await
     }
 
-    /// Replaces the server `gone` of a stream by another one.
-    async fn replace_server(&self, assigned: &Assigned, gone: u64) -> Result<(), ApiError> {
+    /// Replaces the server `gone` of a stream by another one, or with `may_shrink` by none.
+    async fn replace_server(&self, assigned: &Assigned, gone: u64, may_shrink: bool) -> Result<(), ApiError> {
+        let survey = self.survey(assigned).await;
         let stay = rest(assigned, gone);
-        let members = self.choose(&assigned.config, &stay, &[gone]).await?;
+        // After a move to all new servers, the previous ones may still have the only copies.
+        if survey.previous.is_disjoint(&assigned.members) {
+            match survey.repair() {
+                Repair::CancelMove => return self.abandon_move(assigned).await,
+                Repair::Wait => return Err(errors::STREAM_MOVE_IN_PROGRESS),
+                _ => {}
+            }
+        }
+        let members = match self.choose(&assigned.config, &stay, &[gone]).await {
+            Err(_) if may_shrink && !stay.is_empty() => stay,
+            chosen => chosen?,
+        };
         self.place_on(assigned, &members).await
     }
 
@@ -376,14 +391,16 @@ impl MetaGroup {
     /// # Errors
     /// 10008 when nobody decides.
     pub(in crate::jetstream) async fn evacuate(&self, server: u64) -> Result<(), ApiError> {
+        let _offline = self.ask::<bool>(server, &Question::Evacuated).await;
+        let _no_repairs = self.assigning.read().await;
         let held: Vec<Arc<Assigned>> = self.read(|registry| {
             let held = registry.streams().filter(|a| a.members.contains(&server));
             held.cloned().collect()
         });
         for assigned in held {
-            let replaced = self.replace_server(&assigned, server).await;
-            if replaced.is_err() && assigned.members.len() > 1 {
-                self.place_on(&assigned, &rest(&assigned, server)).await?;
+            match self.replace_server(&assigned, server, true).await {
+                Err(error) if error == errors::CLUSTER_NOT_AVAIL => return Err(error),
+                _ => {}
             }
         }
         Ok(())
@@ -394,6 +411,7 @@ impl MetaGroup {
     /// # Errors
     /// 10008 when nobody decides.
     async fn place_on(&self, assigned: &Assigned, members: &[u64]) -> Result<(), ApiError> {
+        let _no_repairs = self.assigning.read().await;
         self.commit(&assigned.placed_on(members), errors::STREAM_NOT_FOUND)
             .await
             .map(drop)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use natterjack_jetstream::Effects as _;
+use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
 use natterjack_jsapi::cluster::PeerInfo;
 use natterjack_jsapi::json::write::ObjectWriter;
@@ -23,6 +24,23 @@ const DOMAIN: &str = "$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
 
 fn event(kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Vec<u8> {
     advisory::event(kind, &nuid(&mut rand::random), clock::wall(), fields)
+}
+
+/// Announces in its account and in the system account that a stream has lost its only copy, or a part of it.
+pub(super) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
+    let subject = format!("{ADVISORY_PREFIX}STREAM.DATA_LOST.{}", stream.config.name);
+    let body = event("stream_data_lost", |o| {
+        o.text("account", &stream.account);
+        o.text("stream", &stream.config.name);
+        o.text("reason", reason);
+        o.omit("domain", &meta.host.options().jetstream.domain);
+    });
+    if let Some(account) = meta.host.accounts().get(&stream.account) {
+        let mut wire = Wire::new(&meta.host, &account);
+        wire.advisory(subject.as_bytes(), &body);
+        wire.lane.flush();
+    }
+    advise(&meta.host, &subject, || body);
 }
 
 /// News about the group of a stream or consumer.

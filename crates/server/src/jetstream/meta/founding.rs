@@ -127,7 +127,6 @@ pub(super) async fn look_after(group: Weak<MetaGroup>) {
         } else if group.leads() {
             group.commit_cluster_id().await;
             take_in(&group, &members, &there).await;
-            group.replace_lost().await;
         }
         group.find_lost_servers().await;
         drop(group);

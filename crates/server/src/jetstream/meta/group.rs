@@ -114,6 +114,10 @@ pub(crate) struct MetaGroup {
     pub(crate) consumer_names: Arc<ConsumerNames>,
     /// Its memory of members that come and go.
     pub(super) memory: Memory,
+    /// Shared by requests that change assignments, and exclusive for a repair, which never waits for it.
+    pub(crate) assigning: tokio::sync::RwLock<()>,
+    /// Whether this server was evacuated since its start, so that no stream is refilled on it.
+    pub(super) is_evacuated: AtomicBool,
     /// Copies that other servers take.
     pub(super) copies: Copies,
     /// Replicas that were placed here by entries up to this one may be lost if the store does not know them.
@@ -175,6 +179,8 @@ impl MetaGroup {
             held: Held::default(),
             consumer_names: Arc::new(ConsumerNames::new()),
             memory: Memory::default(),
+            assigning: tokio::sync::RwLock::default(),
+            is_evacuated: AtomicBool::new(false),
             copies: Copies::default(),
             lost_upto: AtomicU64::new(doubts_at),
             known_at_start,

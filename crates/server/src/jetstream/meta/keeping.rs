@@ -137,6 +137,13 @@ impl Job {
                     clock::pause(LOOK).await;
                     return Ok(());
                 }
+                if group.read(|registry| registry.group(number).is_some()) {
+                    let (account, name) = (&replica.account.account.name, &replica.stream.name);
+                    let messages = replica.stream.state.lock().messages;
+                    tracing::info!(
+                        "Removing the replica of stream '{account} > {name}' with {messages} messages: the stream is on other servers now"
+                    );
+                }
                 replica.account.unhost(&replica.stream.name, false).await;
                 group.held.remove(number);
                 Ok(())
@@ -255,6 +262,13 @@ async fn host(assigned: &Assigned, group: &MetaGroup, jetstream: &JetStream) -> 
         predates_start: group.started_after(assigned.created),
     };
     let stream = account.host(replica).await?;
+    if stream.has_gap.load(Ordering::Relaxed) {
+        advisories::data_lost(
+            group,
+            assigned,
+            "files of its only replica are missing or damaged",
+        );
+    }
     group.held.put(assigned.group, &account, stream);
     Ok(())
 }

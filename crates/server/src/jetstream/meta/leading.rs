@@ -16,8 +16,6 @@ use super::questions::Question;
 use crate::clock;
 use crate::peers::Peer;
 
-/// Streams that are moved to other servers in one round.
-const LOST_MAX: usize = 100;
 /// Longest time for a stopping server to hand over its leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// Most time that is added to it for the six round trips of a handover.
@@ -81,10 +79,10 @@ impl MetaGroup {
         !assigned.members.iter().any(|id| self.peers.is_online(*id))
     }
 
-    /// The servers of a stream by their importance for it: the intended leader, then those that are there.
-    pub(crate) fn by_use(&self, assigned: &Assigned) -> Vec<ServerId> {
+    /// The servers of a stream by their importance for it: its leader, then those that are online.
+    pub(crate) fn by_use(&self, assigned: &Assigned, leader: ServerId) -> Vec<ServerId> {
         let mut members: Vec<ServerId> = assigned.members.iter().copied().collect();
-        members.sort_by_key(|id| (!self.peers.is_online(*id), *id != assigned.preferred, *id));
+        members.sort_by_key(|id| (!self.peers.is_online(*id), *id != leader, *id));
         members
     }
 
@@ -187,44 +185,6 @@ impl MetaGroup {
         }
         while yielding.iter().any(|member| member.status().leads) {
             clock::pause(YIELD_LOOK).await;
-        }
-    }
-
-    /// Replaces servers that were removed from the cluster in the groups of their streams; where no other server can take over,
-    /// the stream has fewer replicas. A stream that only such a server had is made again, empty, if that server is away.
-    pub(super) async fn replace_lost(&self) {
-        let members = self.status().members.all();
-        let is_lost = |assigned: &&Arc<Assigned>| !assigned.members.is_subset(&members);
-        let lost: Vec<Arc<Assigned>> = self.read(|registry| {
-            registry
-                .streams()
-                .filter(is_lost)
-                .take(LOST_MAX)
-                .cloned()
-                .collect()
-        });
-        for assigned in lost {
-            let rest: Vec<ServerId> = assigned.members.intersection(&members).copied().collect();
-            let chosen = self.choose(&assigned.config, &rest, &[]).await;
-            let entry = match chosen {
-                // A removed server that still runs hands its messages over.
-                Ok(servers) if rest.is_empty() && self.is_away(&assigned) => {
-                    let gone = Entry::Delete {
-                        group: assigned.group,
-                    };
-                    if self.commit(&gone, errors::STREAM_NOT_FOUND).await.is_err() {
-                        continue;
-                    }
-                    let config = assigned.config.clone();
-                    let next = Assigned::new(&assigned.account, assigned.created, config, &servers);
-                    Entry::Create(Box::new(next))
-                }
-                Err(_) if rest.is_empty() => continue,
-                chosen => assigned.placed_on(&chosen.unwrap_or(rest)),
-            };
-            if let Err(error) = self.commit(&entry, errors::STREAM_NOT_FOUND).await {
-                tracing::warn!("Stream {:?} has lost a server: {error}", assigned.config.name);
-            }
         }
     }
 

@@ -60,9 +60,13 @@ async fn remove(group: &MetaGroup, jetstream: &JetStream, number: u64) -> Result
             registry.is_gone(number, created) || listed.is_some_and(|a| a.created == created)
         })
     };
-    jetstream.remove_stored(number, is_gone).await?;
-    tracing::info!("Removed the replica of group {number}: its stream is gone");
-    Ok(())
+    let is_moved = group.read(|registry| registry.group(number).is_some());
+    let cause = if is_moved {
+        "the stream is on other servers now"
+    } else {
+        "its stream is gone"
+    };
+    jetstream.remove_stored(number, cause, is_gone).await
 }
 
 /// Whether this server has the list as its leader has it now.

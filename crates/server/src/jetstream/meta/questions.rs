@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -201,6 +202,10 @@ pub(crate) enum Question {
     Accounts,
     /// Tells it that it was removed from the cluster: `()`.
     Removed,
+    /// Tells it that its streams are being moved away: a `bool`, whether it knew.
+    Evacuated,
+    /// May streams with too few replicas get one there? A `bool`.
+    TakesReplicas,
 }
 
 /// A request about a consumer that its stream's leader passes on.
@@ -406,15 +411,11 @@ impl MetaGroup {
             Question::Room => to_vec(&(jetstream.store_max(), jetstream.memory_max())),
             Question::Sizes => to_vec(&self.sizes()),
             Question::Applied { index } => to_vec(&timeout(PATIENCE, self.has_applied(index)).await.is_ok()),
-            Question::Fetch { account } => {
-                Arc::clone(&self.host).fetch_account(account).await;
-                to_vec(&())
-            }
+            Question::Fetch { account } => to_vec(&Arc::clone(&self.host).fetch_account(account).await),
             Question::Accounts => to_vec(&jetstream.enabled_accounts()),
-            Question::Removed => {
-                self.note_removed();
-                to_vec(&())
-            }
+            Question::Removed => to_vec(&self.note_removed()),
+            Question::Evacuated => to_vec(&self.is_evacuated.swap(true, Ordering::Relaxed)),
+            Question::TakesReplicas => to_vec(&self.takes_replicas()),
         }
     }
 
@@ -466,6 +467,10 @@ impl MetaGroup {
             self.begins();
         }
         joins
+    }
+
+    fn takes_replicas(&self) -> bool {
+        !self.is_evacuated.load(Ordering::Relaxed) && !self.peers.cannot_write()
     }
 
     /// Whether this server leads a stream whose group does not have `server`.

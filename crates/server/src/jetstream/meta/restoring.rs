@@ -85,7 +85,7 @@ impl Elsewhere<'_> {
             let known = *self.leader.lock();
             let servers: Vec<ServerId> = match known {
                 Some(leader) => vec![leader],
-                None => self.group.by_use(&self.assigned),
+                None => self.group.by_use(&self.assigned, self.assigned.preferred),
             };
             for server in servers {
                 let ask = Ask {

@@ -315,13 +315,15 @@ async fn a_stream_is_served_on_after_its_leader_goes() {
     nodes[other].turn(true).await;
     let jetstream = nodes[other].server.jetstream().unwrap();
     assert_eq!(jetstream.stored_replicas(), [77]);
-    let kept = jetstream.remove_stored(77, |created| created != GoTime(1)).await;
+    let kept = jetstream
+        .remove_stored(77, "a test", |created| created != GoTime(1))
+        .await;
     assert!(kept.is_err(), "another stream had this number");
     nodes[other].turn(false).await;
     nodes[other].turn(true).await;
     let jetstream = nodes[other].server.jetstream().unwrap();
     jetstream
-        .remove_stored(77, |created| created == GoTime(1))
+        .remove_stored(77, "a test", |created| created == GoTime(1))
         .await
         .unwrap();
     assert!(jetstream.stored_replicas().is_empty());

@@ -215,8 +215,11 @@ pub(super) fn successors(
     placement: Option<&Placement>,
 ) -> Result<Vec<ServerId>, ApiError> {
     let refuse = |text: String| Err(errors::cluster_no_peers(text));
-    let there = peers
+    // In turn, so that repeated step-downs reach every server.
+    let (before, after) = peers.split_at(peers.partition_point(|peer| peer.id < me));
+    let there = after
         .iter()
+        .chain(before)
         .filter(|peer| peer.id != me && peer.is_online && !peer.should_not_lead && voters.contains(&peer.id));
     let Some(placement) = placement else {
         return Ok(there.map(|peer| peer.id).collect());
@@ -265,6 +268,7 @@ mod tests {
         let next = |placement: Option<Placement>| successors(&peers, 1, &voters, placement.as_ref());
         let text = |name| next(Some(preferred(name))).unwrap_err().description.into_owned();
         assert_eq!(next(None).unwrap(), [2, 3]);
+        assert_eq!(successors(&peers, 2, &voters, None).unwrap(), [3, 1]);
         assert_eq!(next(Some(preferred("n3"))).unwrap(), [3]);
         assert_eq!(text("n1"), r#"preferred server "n1" is already leader"#);
         assert_eq!(text("x"), r#"preferred server "x" not known"#);

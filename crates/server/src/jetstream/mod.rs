@@ -255,6 +255,12 @@ impl JetStream {
             self.meta
                 .read(|meta| meta.replicas().map(|(_, local)| local).collect::<Vec<_>>()),
         );
+        if let replicas @ 1.. = self.stored_replicas().len() {
+            tracing::error!(
+                "The store has streams of a cluster ({replicas}), which are not served without the `cluster` block: \
+                 restore the block, or carry them over with `export` and `import`"
+            );
+        }
         let folders = self.store.streams().map_err(|e| e.to_string())?;
         for assignment in known {
             // Streams in memory end with the server.

@@ -1,7 +1,7 @@
 //! Has this server hold the streams that the list places on it: makes, opens, configures and removes replicas. One job at a
 //! time for each name, many names at once. A stream takes a new configuration while it moves, which may take long.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -31,6 +31,8 @@ const PLAN_EACH: Duration = Duration::from_millis(1);
 const PLAN_MAX: Duration = Duration::from_secs(2);
 /// Pause before a failed job is tried again.
 const AGAIN: Duration = Duration::from_secs(1);
+/// Interval at which the same error of a stream is logged again.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
 /// Streams that are worked on at once.
 const JOBS_MAX: usize = 64;
 
@@ -354,6 +356,7 @@ struct Ended {
     is_move: bool,
     /// Whether another job for its stream may follow from it at once.
     has_changed: bool,
+    error: Option<String>,
 }
 
 /// Running jobs, and planned ones.
@@ -364,6 +367,8 @@ struct Work {
     has_changed: bool,
     busy: Busy,
     planned: VecDeque<Job>,
+    /// The last error of each stream whose jobs fail, and when it was logged.
+    logged: HashMap<Name, (String, Instant)>,
 }
 
 impl Work {
@@ -377,16 +382,34 @@ impl Work {
             self.busy.begin(&job);
             let (group, jetstream) = (Arc::clone(group), Arc::clone(jetstream));
             self.running.spawn(async move {
-                if let Err(why) = job.run(&group, &jetstream).await {
-                    tracing::warn!("Stream '{} > {}' is tried again: {why}", name.0, name.1);
+                let error = job.run(&group, &jetstream).await.err();
+                if error.is_some() {
                     clock::pause(AGAIN).await;
                 }
                 Ended {
                     name,
                     is_move,
                     has_changed,
+                    error,
                 }
             });
+        }
+    }
+
+    /// Logs the error of a job, unless it was logged recently.
+    fn log_error(&mut self, ended: Ended) {
+        let (name, Some(why)) = (ended.name, ended.error) else {
+            return;
+        };
+        let is_recent = |at: &Instant| at.elapsed() < LOG_INTERVAL;
+        if !self
+            .logged
+            .get(&name)
+            .is_some_and(|(last, at)| *last == why && is_recent(at))
+        {
+            tracing::warn!("Stream '{} > {}' is tried again: {why}", name.0, name.1);
+            self.logged.retain(|_, (_, at)| is_recent(at));
+            self.logged.insert(name, (why, Instant::now()));
         }
     }
 
@@ -397,6 +420,7 @@ impl Work {
             if let Ok(ended) = ended {
                 self.busy.end(&ended.name, ended.is_move);
                 self.has_changed |= ended.has_changed;
+                self.log_error(ended);
             }
             done = self.running.try_join_next();
         }

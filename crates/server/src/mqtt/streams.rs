@@ -88,13 +88,24 @@ impl Client {
         Ok(())
     }
 
-    /// Number of replicas: the cluster's configured routes, from which nats-server guesses its size.
+    /// Number of replicas: the cluster's online servers, or its configured routes if those are more.
     fn replicas(&self) -> usize {
         let configured = self.guest.live().mqtt.stream_replicas;
         if let Some(configured) = usize::try_from(configured).ok().filter(|n| *n > 0) {
             return configured;
         }
         let cluster = self.server.cluster.get();
-        cluster.map_or(1, |cluster| cluster.options.routes.len().clamp(1, REPLICAS_MAX))
+        let routes = cluster.map_or(1, |cluster| cluster.options.routes.len());
+        let peers = self
+            .server
+            .peers
+            .get()
+            .map(|peers| peers.all())
+            .unwrap_or_default();
+        let own = self.server.cluster_name();
+        let servers = peers
+            .iter()
+            .filter(|peer| peer.is_online && peer.has_jetstream && peer.cluster == own);
+        routes.max(servers.count()).clamp(1, REPLICAS_MAX)
     }
 }

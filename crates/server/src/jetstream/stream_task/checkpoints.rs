@@ -95,7 +95,7 @@ impl StreamTask {
         self.group.store().checkpoint(applied, state.into());
     }
 
-    /// Makes a last checkpoint before the server stops, if that speeds up the next start.
+    /// Makes a last checkpoint before the server stops, for a replica or if that speeds up the next start.
     pub(in crate::jetstream) fn stop(&mut self) {
         self.is_off = true;
         crate::jetstream::services::silence(&self.stream, &self.wire.lane.account);
@@ -106,7 +106,8 @@ impl StreamTask {
         let _busy = self.group.store().upkeep(clock::now().wall_ns);
         let applied = self.group.applied();
         let is_far_ahead = self.group.store().is_far_ahead(applied);
-        if is_far_ahead && self.checkpoint_part() {
+        // A restarted replica applies its log only once it has a leader, and shows its checkpoint until then.
+        if self.checkpoint_part() {
             self.wire.lane.flush();
             return;
         }

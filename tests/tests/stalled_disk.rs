@@ -224,3 +224,25 @@ fn a_held_client_ends_at_a_kick_and_at_a_reset() -> Outcome {
         rig.flood_is_gone().await
     })
 }
+
+#[test]
+fn sigterm_ends_a_server_whose_disk_hangs() -> Outcome {
+    run_within(Duration::from_secs(60), async {
+        let disk = StallingDisk::new()?;
+        let mut server = Server::launch(disk.options()).await?;
+        let client = server.client().await?;
+        natterjack_tests::patient::api(&client, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
+        client.request("S", "acknowledged".into()).await?;
+        disk.stall()?;
+        client.publish("S", "waiting".into()).await?;
+        settled(&client).await?;
+        server.signal(rustix::process::Signal::TERM)?;
+        assert_eq!(server.ended(Duration::from_secs(30)).await?.code(), Some(1));
+        assert!(server.log()?.contains("Shutdown does not finish"));
+        disk.resume()?;
+        server.restart().await?;
+        let stream = server.jetstream().await?.get_stream("S").await?;
+        assert_eq!(stream.get_raw_message(1).await?.payload, "acknowledged");
+        Ok(())
+    })
+}

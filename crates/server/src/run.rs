@@ -30,7 +30,7 @@ use crate::{
 /// How the server came to its end.
 enum Ending {
     /// Everything was stopped.
-    Orderly,
+    Orderly(shutdown::Deadline),
     /// The start was cut short and may still be at work on its thread.
     DuringStart,
 }
@@ -175,7 +175,11 @@ fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
         }
     };
     match runtime.block_on(serve(settings, tls, watches, flags)) {
-        Ok(Ending::Orderly) => ExitCode::SUCCESS,
+        Ok(Ending::Orderly(_deadline)) => {
+            // This waits for blocking tasks.
+            drop(runtime);
+            ExitCode::SUCCESS
+        }
         Ok(Ending::DuringStart) => {
             runtime.shutdown_background();
             ExitCode::SUCCESS
@@ -258,12 +262,13 @@ async fn serve(
         reload_aside(&server);
     }
     obey(&server, &mut signals, accepting).await;
+    let deadline = shutdown::set_deadline();
     service_manager::tell(service_manager::STOPPING);
     tokio::select! {
         () = shutdown::stop(&server) => {}
         () = obey_while_stopping(&mut signals) => {}
     }
-    Ok(Ending::Orderly)
+    Ok(Ending::Orderly(deadline))
 }
 
 /// Writes the file with the server's ports, if that is wanted.

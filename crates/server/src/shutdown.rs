@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -14,6 +15,35 @@ use crate::{ports, system};
 const GOODBYE: Duration = Duration::from_secs(1);
 /// A reload that is at work is given this long to finish.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
+
+/// Longest shutdown. Kubernetes kills a pod after 30 s by default.
+const SHUTDOWN_MAX: Duration = Duration::from_secs(20);
+/// The part of it that is left for the last line of the log.
+const LOG_MAX: Duration = Duration::from_secs(1);
+
+/// Cancels the deadline when it is dropped.
+pub(crate) type Deadline = [SyncSender<()>; 2];
+
+/// Ends the process after [`SHUTDOWN_MAX`]. A hung disk can block every worker of the runtime, and the log too, so this takes
+/// threads of its own. The store recovers as after a kill.
+#[expect(clippy::exit, reason = "the threads that hang cannot be joined")]
+pub(crate) fn set_deadline() -> Deadline {
+    let after = |delay: Duration, action: fn()| {
+        let (sender, cancelled) = sync_channel(0);
+        let _no_deadline = std::thread::Builder::new().spawn(move || {
+            if cancelled.recv_timeout(delay) == Err(RecvTimeoutError::Timeout) {
+                action();
+            }
+        });
+        sender
+    };
+    let log = after(SHUTDOWN_MAX.saturating_sub(LOG_MAX), || {
+        tracing::error!(
+            "Shutdown does not finish within {SHUTDOWN_MAX:?}, probably because the disk hangs: exiting"
+        );
+    });
+    [log, after(SHUTDOWN_MAX, || std::process::exit(1))]
+}
 
 /// Ends the server in good order.
 pub(crate) async fn stop(server: &Arc<Server>) {

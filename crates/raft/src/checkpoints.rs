@@ -15,6 +15,8 @@ struct Kept {
     times: u32,
     /// The last entry that was purged before the checkpoint.
     purged: Option<LogId>,
+    is_pinning: bool,
+    is_short_of_space: bool,
 }
 
 impl Kept {
@@ -22,12 +24,12 @@ impl Kept {
     fn count(&mut self, is_pinning: bool, purged: Option<LogId>) {
         let is_stuck = is_pinning && purged == self.purged;
         self.times = if is_stuck { self.times + 1 } else { 0 };
-        self.purged = purged;
+        (self.purged, self.is_pinning) = (purged, is_pinning);
     }
 
     /// Whether a member is away for so long that its entries can go.
     const fn is_too_much(&self) -> bool {
-        self.times > KEPT_MAX
+        self.times > KEPT_MAX || (self.is_pinning && self.is_short_of_space)
     }
 }
 
@@ -65,6 +67,12 @@ impl Checkpoints {
             // The others may have caught up meanwhile.
             self.free(member, mark);
         }
+    }
+
+    /// While the disk is short of space, a full journal is purged without waiting for absent members.
+    #[doc(hidden)]
+    pub const fn set_short_of_space(&mut self, is_short: bool) {
+        self.kept.is_short_of_space = is_short;
     }
 
     /// Releases log entries before `mark`, of which a checkpoint is on disk.
@@ -119,6 +127,18 @@ mod tests {
         assert!(kept.is_too_much());
         kept.count(true, purged(90));
         assert!(!kept.is_too_much());
+    }
+
+    #[test]
+    fn a_full_journal_on_a_small_disk_waits_for_nobody() {
+        let mut kept = Kept {
+            is_short_of_space: true,
+            ..Kept::default()
+        };
+        kept.count(false, purged(7));
+        assert!(!kept.is_too_much());
+        kept.count(true, purged(8));
+        assert!(kept.is_too_much());
     }
 
     #[test]

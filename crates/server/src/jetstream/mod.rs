@@ -129,6 +129,7 @@ impl JetStream {
             encryption: encryption(host.options()),
             memory_bytes_max: memory_budget(&host.live().options),
             reserve_bytes: reserve(&folder),
+            journal_files_max: storage::journal_files_max(&folder),
             ..StoreOptions::default()
         };
         let store = Store::open(Arc::new(OsDisk), &folder, &settings).map_err(|e| e.to_string())?;

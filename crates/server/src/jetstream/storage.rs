@@ -122,8 +122,26 @@ fn taken(folder: &Path) -> u64 {
 /// Space to reserve for when the disk of `folder` is full, bytes. To free deleted messages, a busy stream must first
 /// copy up to 12 MiB from memory to segments. Small disks reserve less.
 pub(super) fn reserve(folder: &Path) -> u64 {
-    let size = rustix::fs::statvfs(folder).map_or(0, |s| s.f_blocks.saturating_mul(s.f_frsize));
-    (size / RESERVE_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+    (disk_size(folder).unwrap_or(0) / RESERVE_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
+}
+
+fn disk_size(folder: &Path) -> Option<u64> {
+    let disk = rustix::fs::statvfs(folder).ok()?;
+    Some(disk.f_blocks.saturating_mul(disk.f_frsize))
+}
+
+/// Full journal files above which streams make checkpoints: on a small disk, an eighth of it.
+pub(super) fn journal_files_max(folder: &Path) -> usize {
+    let default = natterjack_store::StoreOptions::default();
+    let files =
+        disk_size(folder).and_then(|size| usize::try_from(size / 8 / default.journal_file_bytes).ok());
+    files.unwrap_or(usize::MAX).clamp(2, default.journal_files_max)
+}
+
+/// Whether the log that is kept for an absent server could fill the disk.
+pub(super) fn is_short_of_space(folder: &Path) -> bool {
+    const FREE_BYTES_MIN: u64 = 2 << 30;
+    rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
 }
 
 /// Default memory and disk space for streams: three quarters of what is free or already used by them.

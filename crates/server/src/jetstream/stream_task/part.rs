@@ -14,7 +14,7 @@ use super::{Log, StreamTask};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::reach::{self, GroupNetwork, Registered};
-use crate::jetstream::{services, upstream};
+use crate::jetstream::{services, storage, upstream};
 use crate::spawn::{LONG_BYTES, aside};
 
 /// Error while most disks are full, in the words of a single server.
@@ -124,6 +124,16 @@ impl Part {
         let Some(mark) = self.mark() else { return };
         // A copied state releases no log entries before the new member starts.
         let member = self.copied.is_none().then_some(self.member.as_ref());
+        // Only for offline members: one that merely lags would have to copy the stream again and again.
+        let is_short = self.account.upgrade().is_some_and(|account| {
+            let (jetstream, members) = (&account.jetstream, self.member.status().members.all());
+            let has_absent = jetstream
+                .host
+                .peers()
+                .is_some_and(|peers| !members.is_subset(&peers.there()));
+            has_absent && storage::is_short_of_space(&jetstream.folder)
+        });
+        self.checkpoints.set_short_of_space(is_short);
         self.checkpoints.begin(group, member, self.log.log(), mark);
     }
 }

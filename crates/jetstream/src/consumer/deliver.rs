@@ -3,7 +3,7 @@
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
-use natterjack_store::{Message, MsgStore, Seq};
+use natterjack_store::{LoadError, Message, MsgStore, Seq};
 
 use super::delta::Change;
 use super::machine::Consumer;
@@ -14,6 +14,11 @@ use crate::effect::{Delivery, Effects, Handed};
 const REPLAY_GAP_NS: u64 = 1_000_000;
 /// Delay before a receiver without room is tried again, nanoseconds.
 const FULL_RECEIVER_NS: u64 = 2_000_000;
+
+/// Longest wait for the repair of a damaged message, nanoseconds. Other replicas may have lost it too.
+const REPAIR_WAIT_NS: u64 = 60_000_000_000;
+/// Delay before a damaged message is read again, nanoseconds.
+const REPAIR_POLL_NS: u64 = 250_000_000;
 
 /// A header block with nothing in it.
 const NO_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
@@ -103,17 +108,28 @@ impl Consumer {
                 self.exceeded(now, sseq, count - 1, fx);
                 continue;
             }
-            let Ok(message) = store.load(Seq(sseq)) else {
-                self.pop_redelivery();
-                self.change(Change::Gone { sseq });
-                continue;
-            };
-            return Some(Next { message, count });
+            match store.load(Seq(sseq)) {
+                Ok(message) => return Some(Next { message, count }),
+                Err(LoadError::Lost) if self.awaits_repair(now) => return None,
+                Err(_) => {}
+            }
+            self.pop_redelivery();
+            self.change(Change::Gone { sseq });
         }
         if self.is_at_limit() {
             return None;
         }
         self.next_new(now, store)
+    }
+
+    /// Pauses deliveries at a damaged message while another replica may still supply it. Returns `false` if it has to be skipped.
+    fn awaits_repair(&mut self, now: Now) -> bool {
+        let Some(until) = self.repair_until.as_mut().filter(|until| **until > now.mono_ns) else {
+            return false;
+        };
+        *until = now.mono_ns.saturating_add(REPAIR_WAIT_NS).min(*until);
+        self.hold_until = now.mono_ns.saturating_add(REPAIR_POLL_NS);
+        true
     }
 
     pub(crate) fn pop_redelivery(&mut self) {
@@ -132,14 +148,25 @@ impl Consumer {
 
     fn next_new(&mut self, now: Now, store: &dyn MsgStore) -> Option<Next> {
         while let Some(sseq) = self.last_list.seqs.front().copied() {
-            if let Ok(message) = store.load(Seq(sseq)) {
-                return Some(Next { message, count: 1 });
+            match store.load(Seq(sseq)) {
+                Ok(message) => return Some(Next { message, count: 1 }),
+                Err(LoadError::Lost) if self.awaits_repair(now) => return None,
+                Err(_) => {}
             }
             self.last_list.seqs.pop_front();
             self.num_pending = self.num_pending.saturating_sub(1);
         }
         let from = self.looked_to();
         let found = store.next(&self.filters, Seq(from));
+        // The search passes over damaged messages, whose subjects may be unknown.
+        let skipped = from..found.as_ref().map_or(u64::MAX, |message| message.seq().0);
+        if self.repair_until > Some(now.mono_ns)
+            && !skipped.is_empty()
+            && store.lost(usize::MAX).iter().any(|seq| skipped.contains(&seq.0))
+            && self.awaits_repair(now)
+        {
+            return None;
+        }
         let Some(message) = found else {
             // Scanned sequences without a match stay out of the consumer's state, as on nats-server.
             self.nothing_before = store.state().last_seq.0 + 1;

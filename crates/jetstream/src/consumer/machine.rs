@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ReplayPolicy};
-use natterjack_store::{MsgStore, Seq};
+use natterjack_store::{LoadError, MsgStore, Seq};
 use natterjack_subject::{Filter, FilterSet};
 
 use super::config::{filters, sample_percent};
@@ -16,6 +16,7 @@ use super::push::Flow;
 use super::start::LastList;
 use super::state::State;
 use crate::clock::Now;
+use crate::stream::is_stored;
 
 /// Names that a stream gives its consumers.
 #[derive(Debug, Clone, Default)]
@@ -88,6 +89,8 @@ pub struct Consumer {
     pub(crate) paused_until: Option<GoTime>,
     /// Earliest time the next message may go (replay and rate limit), monotonic.
     pub(crate) hold_until: u64,
+    /// End of the wait for damaged messages, monotonic: `u64::MAX` before the first one, `None` without other replicas.
+    pub(crate) repair_until: Option<u64>,
     /// No message from the cursor to here matches. Spares a second scan.
     pub(crate) nothing_before: u64,
     /// Time at which the bytes sent so far would have left at exactly the rate limit, monotonic.
@@ -191,6 +194,7 @@ impl Consumer {
             last_delivered_wall: None,
             last_acked_wall: None,
             hold_until: 0,
+            repair_until: None,
             rate_mark: 0,
             rate_paid: false,
             nothing_before: 0,
@@ -255,7 +259,7 @@ impl Consumer {
             .last_list
             .seqs
             .iter()
-            .filter(|s| **s < from.0 && store.load(Seq(**s)).is_ok())
+            .filter(|s| **s < from.0 && is_stored(store, Seq(**s)))
             .count();
         self.num_pending = behind + listed as u64;
     }
@@ -263,7 +267,10 @@ impl Consumer {
     /// Applies new filters to the list of `last_per_subject`.
     pub(crate) fn refiltered(&mut self, store: &mut dyn MsgStore) {
         let filters = &self.filters;
-        let wanted = |s: &u64| store.load(Seq(*s)).is_ok_and(|m| filters.matches(m.subject()));
+        let wanted = |s: &u64| match store.load(Seq(*s)) {
+            Ok(message) => filters.matches(message.subject()),
+            Err(error) => error == LoadError::Lost,
+        };
         self.last_list.seqs.retain(wanted);
         self.recount(store);
     }
@@ -277,10 +284,11 @@ impl Consumer {
         for sseq in known {
             match store.load(Seq(sseq)) {
                 Ok(message) => strayed |= !self.filters.matches(message.subject()),
+                Err(LoadError::Lost) => {}
                 Err(_) => self.change(Change::Gone { sseq }),
             }
         }
-        self.last_list.seqs.retain(|s| store.load(Seq(*s)).is_ok());
+        self.last_list.seqs.retain(|s| is_stored(store, Seq(*s)));
         strayed
     }
 

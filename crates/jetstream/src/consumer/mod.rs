@@ -78,6 +78,8 @@ pub struct Consumers {
     /// Size of the changes since they were last taken, bytes.
     changed_bytes: usize,
     scratch: Scratch,
+    /// Whether other servers have the stream, and can replace damaged messages.
+    pub(crate) has_replicas: bool,
     /// Consumers created, updated or deleted since the driver last asked.
     changed: Vec<Changed>,
     /// Consumers that came to this server or left it since the driver last asked.

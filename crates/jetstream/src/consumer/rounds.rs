@@ -72,6 +72,10 @@ impl Consumers {
             }
             consumer.runnable = false;
             consumer.queued = false;
+            consumer.repair_until = consumer
+                .repair_until
+                .or(Some(u64::MAX))
+                .filter(|_| self.has_replicas);
             let mut turn = TURN_MESSAGES.min(left);
             let before = turn;
             let (stopped, gone) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);

@@ -126,6 +126,7 @@ impl StreamGroup {
         if self.consumers.changed_bytes() + of_groups > UNLOGGED_BYTES_MAX {
             return false;
         }
+        self.consumers.has_replicas = self.stream.config.num_replicas > 1;
         let mut let_go = Vec::new();
         let more = self
             .consumers

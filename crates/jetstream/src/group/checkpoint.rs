@@ -122,7 +122,8 @@ impl StreamGroup {
             put_bytes(&mut out, at.identity.as_bytes());
         }
         // Leaders drop schedules of removed messages when they are due; followers never do.
-        let is_there = |seq| self.replica.is_none() || self.stream.store.load(seq).is_ok();
+        let is_there =
+            |seq| self.replica.is_none() || crate::stream::is_stored(self.stream.store.as_ref(), seq);
         let schedules = self.stream.schedules.entries();
         let schedules: Vec<_> = schedules.filter(|(_, seq, _)| is_there(*seq)).collect();
         put(&mut out, schedules.len() as u64);

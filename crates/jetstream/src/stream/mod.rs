@@ -104,6 +104,11 @@ fn transform(src: &str, dest: &str) -> Option<Transform> {
     }
 }
 
+/// Whether message `seq` is in the stream. A damaged one is: another replica may have it.
+pub(crate) fn is_stored(store: &dyn MsgStore, seq: Seq) -> bool {
+    matches!(store.load(seq), Ok(_) | Err(natterjack_store::LoadError::Lost))
+}
+
 impl Stream {
     pub(crate) fn new(config: StreamConfig, created: GoTime, store: Box<dyn MsgStore>) -> Self {
         let mut stream = Self {

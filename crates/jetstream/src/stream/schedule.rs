@@ -235,7 +235,7 @@ impl Stream {
         };
         // It was deleted, or its replacement is in flight.
         if self.last_of(&subject) != seq {
-            if self.store.load(seq).is_err() {
+            if !super::is_stored(self.store.as_ref(), seq) {
                 self.schedules.remove(&subject);
             }
             return true;

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod consume;
+mod damaged;
 mod explain;
 mod finished;
 mod groups;

@@ -1,0 +1,51 @@
+//! Consumers at a message that cannot be read.
+
+use super::{SECOND, World};
+
+/// A consumer that has got `delivered` of three messages, after a restart that finds the second one damaged.
+fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
+    let mut world = World::new(|_| {});
+    for payload in ["first", "second", "third"] {
+        world.publish("s.a", payload);
+    }
+    let id = world.consumer("c", |_| {});
+    world.pull(id, &delivered.to_string());
+    world.pass(SECOND);
+    world.checkpoint();
+    let mut files = world.disk.files().into_iter().map(|(path, _)| path);
+    let segment = files
+        .find(|path| path.extension().is_some_and(|kind| kind == "dat"))
+        .unwrap();
+    let content = world.disk.content(&segment).unwrap();
+    let at = content.windows(6).position(|bytes| bytes == b"second").unwrap();
+    assert!(world.disk.flip(&segment, at, 0));
+    let mut world = world.restart(|_| {});
+    world.group.stream.config.num_replicas = replicas;
+    // The ack wait ends.
+    world.pass(31 * SECOND);
+    (world, id)
+}
+
+#[test]
+fn deliveries_and_redeliveries_wait_a_minute_for_a_repair() {
+    for delivered in [1, 3] {
+        let (mut world, id) = damaged(3, delivered);
+        assert_eq!(world.pull(id, "2").len(), 1, "only the first");
+        world.pass(SECOND);
+        assert!(world.take_deliveries().is_empty());
+        let state = &world.group.consumers.get(id).unwrap().state;
+        assert!(state.pending.contains(2) || state.next_sseq == 2);
+        world.pass(60 * SECOND);
+        world.pull(id, "3");
+        let state = &world.group.consumers.get(id).unwrap().state;
+        assert!(!state.pending.contains(2) && state.next_sseq == 4);
+    }
+}
+
+#[test]
+fn without_other_replicas_nothing_waits() {
+    for delivered in [1, 3] {
+        let (mut world, id) = damaged(1, delivered);
+        assert_eq!(world.pull(id, "2").len(), 2);
+    }
+}

@@ -65,6 +65,14 @@ impl Store {
         Ok(found)
     }
 
+    /// The last sequence in the checkpoint of a stream that is not open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checkpointed_seq(&self, id: GroupId) -> Option<u64> {
+        let copies = Checkpoint::read(self.disk(), self.pool().vault.as_deref(), &self.stream_dir(id));
+        Some(copies.ok()?.newest?.last_seq.0)
+    }
+
     /// Renames the stream's folder to set it aside, unless it is empty. Returns the new path. Reports the reason as
     /// damage.
     ///

@@ -243,6 +243,13 @@ impl Registry {
         self.gone.contains(&(group, created))
     }
 
+    /// Whether a stream that was created at `created` is known to have been deleted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn was_deleted(&self, created: GoTime) -> bool {
+        self.gone.iter().any(|(_, gone)| *gone == created)
+    }
+
     /// Previous servers of a group's stream.
     #[must_use]
     pub fn origin(&self, group: u64) -> Option<&Origin> {

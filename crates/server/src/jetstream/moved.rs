@@ -63,12 +63,11 @@ fn has_limits(config: &StreamConfig) -> bool {
     limits.iter().any(|limit| *limit > 0) || config.max_age.as_u64() > 0 || config.allow_msg_ttl
 }
 
-/// Takes the positions of a stream in its sources, and waits until they are durable.
+/// Takes the positions of a stream in its sources, and waits for a checkpoint. That makes them durable, and tells a cluster how long
+/// this copy is.
 async fn take_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
-    let has_changed = stream.ask(move |task| task.group.take_sources_state(sources));
-    if !has_changed.await.ok_or(errors::STREAM_NOT_FOUND)? {
-        return Ok(());
-    }
+    let taken = stream.ask(move |task| task.group.take_sources_state(sources));
+    taken.await.ok_or(errors::STREAM_NOT_FOUND)?;
     settled(stream).await?;
     let wanted = stream.ask(|task| task.group.applied()).await;
     let wanted = wanted.ok_or(errors::STREAM_NOT_FOUND)?;
@@ -88,9 +87,7 @@ async fn take_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(),
         }
         clock::pause(CHECKPOINT_PAUSE).await;
     }
-    Err(errors::stream_restore(
-        "the positions in its sources cannot be saved",
-    ))
+    Err(errors::stream_restore("its checkpoint cannot be written"))
 }
 
 async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<(), ApiError> {

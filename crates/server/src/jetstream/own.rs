@@ -6,6 +6,7 @@ use natterjack_raft::member::Mark;
 use natterjack_store::{GroupId, Stray};
 
 use super::{JetStream, strays};
+use crate::spawn::aside;
 
 impl JetStream {
     /// Finds streams that only this server has. The store sets unidentified ones aside.
@@ -75,6 +76,13 @@ impl JetStream {
         own.iter()
             .find(|own| strays::is_same(own, other))
             .map(|own| own.group)
+    }
+
+    /// Last sequence of the stream of this name that the cluster is still to get from this server.
+    pub(super) fn own_last_seq(&self, account: &str, name: &str) -> Option<u64> {
+        let is_it = |own: &&Assignment| own.account == account && own.config.name == name;
+        let id = self.own.lock().iter().find(is_it)?.group;
+        Some(aside(true, || self.store.checkpointed_seq(id)).unwrap_or(0))
     }
 
     /// Notes that the cluster durably lists the stream.

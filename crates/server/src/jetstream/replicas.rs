@@ -175,8 +175,12 @@ impl JsAccount {
             config: replica.config.clone(),
             template: String::new(),
         };
+        let known = jetstream.meta.read(|meta| meta.replica(replica.group));
+        // Only the copy that registered the stream may begin its group. Another one would be a second group of the same number.
+        let has_registered = replica.members.all().len() == 1 && replica.former.is_empty();
         let own = jetstream.own_group(&assignment);
-        let is_known = jetstream.meta.read(|meta| meta.replica(replica.group)).is_some();
+        let own = own.filter(|own| known.map_or(has_registered, |local| local == *own));
+        let is_known = known.is_some();
         let opened = jetstream.open_replica(&replica, own, &mut assignment).await?;
         let (log, store) = opened;
         if let Some((Some(_), stored)) = strays::read_label(store.label())

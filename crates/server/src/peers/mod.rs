@@ -62,7 +62,9 @@ const GREETING_MAX: Duration = Duration::from_secs(15);
 /// Requests that one group answers at a time.
 const GROUP_CALLS_MAX: usize = 16;
 /// Protocol level that this version understands.
-const LEVEL: u32 = LEVEL_CONSUMERS;
+const LEVEL: u32 = LEVEL_OWN_COPIES;
+/// Level from which servers compare the streams that they bring into a cluster.
+pub(crate) const LEVEL_OWN_COPIES: u32 = 3;
 /// Level from which servers know groups of consumers, and deletions of consumers in the list of streams.
 pub(crate) const LEVEL_CONSUMERS: u32 = 2;
 

@@ -15,6 +15,7 @@ use super::super::stream_task::StreamTask;
 use super::group::MetaGroup;
 use super::questions::Question;
 use crate::clock;
+use crate::peers::LEVEL_OWN_COPIES;
 
 /// Between tries.
 const AGAIN: Duration = Duration::from_millis(500);
@@ -57,11 +58,22 @@ async fn bring_one(group: &MetaGroup, jetstream: &JetStream, own: &Assignment) -
         let Some(leader) = group.status().leader else {
             return Ok(());
         };
+        if group.read(|registry| registry.was_deleted(own.created)) {
+            return Err("the cluster has deleted it".into());
+        }
+        if !has_longest_copy(group, jetstream, own).await {
+            return Ok(());
+        }
         let refused = group.ask::<Option<String>>(leader, &question).await;
         return refused.flatten().map_or(Ok(()), Err);
     };
     if listed.created != own.created {
         return Err("the cluster has another one of that name".into());
+    }
+    let local = jetstream.meta.read(|local| local.replica(listed.group));
+    let is_elsewhere = !listed.members.contains(&group.peers.me());
+    if local.map_or(is_elsewhere, |local| local != own.group) {
+        return Err("the cluster has taken another server's copy".into());
     }
     let Some(replica) = group.held.get(listed.group) else {
         return Ok(());
@@ -71,6 +83,27 @@ async fn bring_one(group: &MetaGroup, jetstream: &JetStream, own: &Assignment) -
         tracing::info!("Stream '{account} > {name}' belongs to the cluster");
     }
     Ok(())
+}
+
+/// Whether no online server of this cluster has a longer stream of that name, as after an import of each store of a nats-server cluster.
+async fn has_longest_copy(group: &MetaGroup, jetstream: &JetStream, own: &Assignment) -> bool {
+    let (account, name) = (own.account.clone(), own.config.name.clone());
+    let here = (jetstream.own_last_seq(&account, &name), group.peers.me());
+    let question = Question::OwnLastSeq { account, name };
+    for peer in group.peers.all() {
+        if peer.id != here.1
+            && peer.cluster == group.cluster()
+            && peer.is_online
+            && peer.has_jetstream
+            && !peer.is_before(LEVEL_OWN_COPIES)
+        {
+            let there = group.ask::<Option<u64>>(peer.id, &question).await;
+            if there.is_none_or(|last_seq| (last_seq, peer.id) > here) {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 impl MetaGroup {

@@ -206,6 +206,13 @@ pub(crate) enum Question {
     Evacuated,
     /// May streams with too few replicas get one there? A `bool`.
     TakesReplicas,
+    /// Last sequence of a stream that it had before it joined, and has not brought yet: `Option<u64>`.
+    OwnLastSeq {
+        /// Its account.
+        account: String,
+        /// Its name.
+        name: String,
+    },
 }
 
 /// A request about a consumer that its stream's leader passes on.
@@ -415,6 +422,7 @@ impl MetaGroup {
             Question::Accounts => to_vec(&jetstream.enabled_accounts()),
             Question::Removed => to_vec(&self.note_removed()),
             Question::Evacuated => to_vec(&self.is_evacuated.swap(true, Ordering::Relaxed)),
+            Question::OwnLastSeq { account, name } => to_vec(&jetstream.own_last_seq(&account, &name)),
             Question::TakesReplicas => to_vec(&self.takes_replicas()),
         }
     }

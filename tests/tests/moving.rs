@@ -552,3 +552,62 @@ fn an_unused_stream_is_exported_without_a_last_time() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn one_command_moves_a_cluster_whose_first_server_was_behind() -> Outcome {
+    run_within(LIMIT, async {
+        let (old, new) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let Some(peer) = peer() else {
+            assert!(
+                std::env::var_os("CI").is_none(),
+                "NATS_PEER has to name a nats-server"
+            );
+            eprintln!("skipped: NATS_PEER names no nats-server");
+            return Ok(());
+        };
+        let mut servers = three(Some(&peer), old.path()).await?;
+        joined(&servers).await?;
+        let client = servers[1].client().await?;
+        let config = r#"{"name":"S","num_replicas":3}"#;
+        patient::api(&client, "STREAM.CREATE.S", config).await?;
+        let config = r#"{"stream_name":"S","config":{"durable_name":"c","ack_policy":"explicit"}}"#;
+        patient::api(&client, "CONSUMER.DURABLE.CREATE.S.c", config).await?;
+        let jetstream = servers[1].jetstream().await?;
+        let consumer = jetstream.get_consumer_from_stream("c", "S").await?;
+        patient::fill(&jetstream, "S", 1..=10).await?;
+        servers[0].terminate().await?;
+        patient::fill(&jetstream, "S", 11..=20).await?;
+        for message in patient::take(&consumer, 5).await? {
+            patient::acknowledge(&client, &message, "+ACK").await?;
+        }
+        for server in &mut servers[1..] {
+            server.terminate().await?;
+        }
+
+        let [n1, n2, n3, typo] =
+            ["n1", "n2", "n3", "n4"].map(|name| old.path().join(name).display().to_string());
+        let to = new.path().join("n1").display().to_string();
+        let refused = finish(&server_binary()?, &["import", &n1, &typo, "--to", &to]).await?;
+        assert_eq!(refused.status.code(), Some(2));
+        let done = finish(&server_binary()?, &["import", &n1, &n2, &n3, "--to", &to]).await?;
+        assert!(
+            done.status.success() && done.stdout.contains("last sequence 20 (chosen)"),
+            "{done:?}"
+        );
+
+        let servers = three(None, new.path()).await?;
+        for server in &servers {
+            eventually("a complete replica", Duration::from_secs(40), || async {
+                Ok(server
+                    .page("/jsz")
+                    .await?
+                    .contains("\"messages\": 20")
+                    .then_some(()))
+            })
+            .await?;
+        }
+        let info = patient::api(&servers[2].client().await?, "CONSUMER.INFO.S.c", "").await?;
+        assert_eq!(info["ack_floor"]["stream_seq"], 5, "{info}");
+        Ok(())
+    })
+}

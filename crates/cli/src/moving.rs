@@ -15,7 +15,7 @@ pub(crate) fn run(session: &Session, name: &str) -> anyhow::Result<ExitCode> {
         anyhow!("no natterjack-server beside this program or in PATH; name one in NATTERJACK_SERVER")
     })?;
     let mut command = Command::new(&program);
-    command.arg(name).arg(args.need("folder")?).args(["--to", to]);
+    command.arg(name).args(args.all("folder")).args(["--to", to]);
     if let Some(config) = args.filled("config") {
         command.args(["--config", config]);
     }

@@ -4,7 +4,7 @@
 pub const USAGE: &str = "\
 Usage: natterjack-server [options]
        natterjack-server fsck <store_dir> [--export <file>] [--repair] [--json] [-c <file with the key>]
-       natterjack-server import <nats-server's store_dir> --to <store_dir> [-c <file with the key>]
+       natterjack-server import <nats-server's store_dir>... --to <store_dir> [-c <file with the key>]
        natterjack-server export <store_dir> --to <nats-server's store_dir> [-c <file with the key>]
 
 Server Options:

@@ -1,5 +1,6 @@
 //! The store folder of nats-server: which streams and consumers are there. Changes nothing in it.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
@@ -22,6 +23,13 @@ pub(super) struct Found {
     pub(super) keys: Keys,
     /// Its configuration, or why that cannot be read.
     pub(super) meta: Result<StreamMeta, String>,
+}
+
+impl Found {
+    /// Name of the stream.
+    pub(super) fn name(&self) -> String {
+        name(&self.folder)
+    }
 }
 
 /// Keys of `account`, as the configuration has them.
@@ -85,6 +93,11 @@ pub(super) fn root(dir: &str) -> PathBuf {
     if below.is_dir() { below } else { dir.into() }
 }
 
+/// Whether `root` has the raft logs of a cluster's server.
+pub(super) fn is_of_cluster(root: &Path) -> bool {
+    folders(root).iter().any(|account| account.join("_js_").is_dir())
+}
+
 /// All streams under `root`, with the keys of `options` where they are encrypted.
 pub(super) fn streams(root: &Path, options: &Options) -> Vec<Found> {
     let mut found = Vec::new();
@@ -109,10 +122,13 @@ pub(super) fn streams(root: &Path, options: &Options) -> Vec<Found> {
     found
 }
 
-/// Consumers of the stream in `folder`, and faults of their files.
-pub(super) fn consumers(folder: &Path, keys: &Keys) -> (Vec<(ConsumerMeta, ConsumerState)>, Vec<String>) {
+/// Consumers of the stream in `folder`, and by name the faults of those that cannot be read.
+pub(super) fn consumers(
+    folder: &Path,
+    keys: &Keys,
+) -> (Vec<(ConsumerMeta, ConsumerState)>, BTreeMap<String, String>) {
     let stream = name(folder);
-    let (mut consumers, mut damage) = (Vec::new(), Vec::new());
+    let (mut consumers, mut damage) = (Vec::new(), BTreeMap::new());
     for folder in folders(&folder.join("obs")) {
         let consumer = name(&folder);
         let sums = Sums::of_consumer(&stream, &consumer);
@@ -120,7 +136,7 @@ pub(super) fn consumers(folder: &Path, keys: &Keys) -> (Vec<(ConsumerMeta, Consu
         let (meta, key) = match meta.and_then(|(file, key)| Ok((ConsumerMeta::read(&file)?, key))) {
             Ok(read) => read,
             Err(why) => {
-                damage.push(format!("consumer {consumer} is left out: {why}"));
+                damage.insert(consumer, why);
                 continue;
             }
         };
@@ -135,7 +151,7 @@ pub(super) fn consumers(folder: &Path, keys: &Keys) -> (Vec<(ConsumerMeta, Consu
         };
         match state {
             Some(state) => consumers.push((meta, state)),
-            None => damage.push(format!("consumer {consumer} is left out: o.dat is damaged")),
+            None => drop(damage.insert(consumer, "o.dat is damaged".into())),
         }
     }
     (consumers, damage)

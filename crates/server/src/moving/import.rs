@@ -1,4 +1,4 @@
-//! `import`: takes the streams of a stopped nats-server into our store. Either all names are free there, or nothing is done.
+//! `import`: takes the streams of a stopped nats-server, or of a whole cluster, into our store. Either all names are free there, or nothing is done.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,31 +6,47 @@ use std::sync::Arc;
 
 use natterjack_config::options::Options;
 use natterjack_jetstream::filestore::{Keys, SourcesState, StreamMeta};
+use natterjack_jsapi::stream::StreamConfig;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
+use super::copies::{self, Chosen};
 use super::folder::{self, Found};
 use super::{Order, Report, close, listed, messages, number, open, replicas, store_dir, title};
 use crate::jetstream::moved::Part;
 use crate::jetstream::{JetStream, JsAccount};
+use crate::run::err;
 
 /// Blocks that are read ahead.
 const AHEAD: usize = 2;
 
 /// Runs the command.
 pub(super) async fn run(order: &Order, options: Options) -> Result<Report, String> {
-    let root = folder::root(&order.from);
-    let found = folder::streams(&root, &options);
-    if found.is_empty() {
-        return Err(format!("{} has no streams of nats-server", root.display()));
-    }
-    let accounts: BTreeSet<String> = found.iter().map(|found| found.account.clone()).collect();
-    let folders: Vec<PathBuf> = accounts.iter().map(|account| root.join(account)).collect();
-    if let Some(pid) = folders.iter().find_map(|folder| folder::user(folder)) {
-        return Err(format!(
-            "{} is in use by process {pid}: stop it first",
-            root.display()
-        ));
+    let roots: Vec<PathBuf> = [&order.from]
+        .into_iter()
+        .chain(&order.more)
+        .map(|dir| folder::root(dir))
+        .collect();
+    let (mut found, mut accounts, mut folders) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    for root in &roots {
+        let streams = folder::streams(root, &options);
+        // A server of a cluster may have no replica, but a mistyped path must not go unnoticed.
+        if streams.is_empty() && (roots.len() == 1 || !folder::is_of_cluster(root)) {
+            return Err(format!("{} has no streams of nats-server", root.display()));
+        }
+        for stream in &streams {
+            let folder = root.join(&stream.account);
+            if folders.insert(folder.clone())
+                && let Some(pid) = folder::user(&folder)
+            {
+                return Err(format!(
+                    "{} is in use by process {pid}: stop it first",
+                    root.display()
+                ));
+            }
+            accounts.insert(stream.account.clone());
+        }
+        found.extend(streams);
     }
     let before: Vec<_> = folders.iter().map(|folder| folder::fingerprint(folder)).collect();
     let to = store_dir(&order.to);
@@ -38,7 +54,7 @@ pub(super) async fn run(order: &Order, options: Options) -> Result<Report, Strin
     let there = meta.streams().map(|assignment| assignment.account.clone());
     let server = open(&to, options, accounts.into_iter().chain(there).collect()).await?;
     let done = match server.jetstream() {
-        Some(jetstream) => take_all(&jetstream, found).await,
+        Some(jetstream) => take_all(&jetstream, found, roots.len() > 1).await,
         None => Err("JetStream is off".into()),
     };
     close(&server).await;
@@ -62,11 +78,13 @@ struct Ready {
     meta: StreamMeta,
     /// Replicas it had in a cluster.
     replicas: i64,
+    /// Its copies in other stores.
+    others: Vec<Found>,
 }
 
-fn check(jetstream: &JetStream, found: Found, report: &mut Report) -> Result<Option<Ready>, String> {
-    let stream = found.folder.file_name().unwrap_or_default().to_string_lossy();
-    let title = title(&found.account, &stream);
+fn check(jetstream: &JetStream, chosen: Chosen, report: &mut Report) -> Result<Option<Ready>, String> {
+    let Chosen { best: found, others } = chosen;
+    let title = title(&found.account, &found.name());
     let mut meta = match found.meta {
         Ok(meta) => meta,
         Err(why) => {
@@ -88,14 +106,15 @@ fn check(jetstream: &JetStream, found: Found, report: &mut Report) -> Result<Opt
         keys: found.keys,
         meta,
         replicas,
+        others,
     }))
 }
 
-async fn take_all(jetstream: &JetStream, found: Vec<Found>) -> Result<Report, String> {
+async fn take_all(jetstream: &JetStream, found: Vec<Found>, is_cluster: bool) -> Result<Report, String> {
     let mut report = Report::default();
     let (mut ready, mut refused) = (Vec::new(), Vec::new());
-    for found in found {
-        match check(jetstream, found, &mut report) {
+    for chosen in copies::choose(found, &mut report) {
+        match check(jetstream, chosen, &mut report) {
             Ok(stream) => ready.extend(stream),
             Err(why) => refused.push(why),
         }
@@ -104,7 +123,13 @@ async fn take_all(jetstream: &JetStream, found: Vec<Found>) -> Result<Report, St
         return Err(format!("nothing was imported\n{}", refused.join("\n")));
     }
     let (mut streams, mut messages) = (0, 0);
-    for stream in ready {
+    let count = ready.len();
+    for (at, mut stream) in (1..).zip(ready) {
+        if is_cluster {
+            err(&format!("Importing {} ({at} of {count})", stream.title));
+            // The cluster adds the other replicas once it runs.
+            stream.meta.config.num_replicas = stream.replicas.max(1);
+        }
         if let Some(taken) = take(stream, &mut report).await {
             streams += 1;
             messages += taken;
@@ -121,16 +146,27 @@ async fn take_all(jetstream: &JetStream, found: Vec<Found>) -> Result<Report, St
 /// Reads the files of a stream, and hands over its messages and consumers.
 fn read(
     folder: &Path,
-    stream: &str,
+    config: &StreamConfig,
     keys: &Keys,
+    others: &[Found],
     parts: &mpsc::Sender<Part>,
 ) -> Result<(messages::Read, usize), String> {
     let refused = |_| "it was refused".to_owned();
     let mut hand_over = |entries| parts.blocking_send(Part::Messages(entries)).map_err(refused);
-    let mut read = messages::read(folder, stream, keys, &mut hand_over)?;
-    let (mut consumers, damage) = folder::consumers(folder, keys);
+    let mut read = messages::read(folder, &config.name, keys, &mut hand_over)?;
+    let (mut consumers, mut damage) = folder::consumers(folder, keys);
+    for other in others {
+        let (more, more_damage) = folder::consumers(&other.folder, keys);
+        consumers.extend(more);
+        damage.extend(more_damage);
+    }
+    copies::keep_furthest(&mut consumers);
+    damage.retain(|name, _| !consumers.iter().any(|(consumer, _)| consumer.name == *name));
+    let damage = damage
+        .iter()
+        .map(|(name, why)| format!("consumer {name} is left out: {why}"));
     for (consumer, _) in &mut consumers {
-        consumer.config.num_replicas = consumer.config.num_replicas.min(1);
+        consumer.config.num_replicas = consumer.config.num_replicas.min(config.num_replicas);
     }
     read.damage.extend(damage);
     let number = consumers.len();
@@ -152,9 +188,9 @@ fn read(
 /// Takes a stream in. Gives the number of its messages.
 async fn take(stream: Ready, report: &mut Report) -> Option<u64> {
     let (sender, receiver) = mpsc::channel(AHEAD);
-    let (folder, name) = (stream.folder, stream.meta.config.name.clone());
-    let keys = stream.keys;
-    let reading = spawn_blocking(move || read(&folder, &name, &keys, &sender));
+    let (folder, config) = (stream.folder, stream.meta.config.clone());
+    let (keys, others, kept_replicas) = (stream.keys, stream.others, config.num_replicas);
+    let reading = spawn_blocking(move || read(&folder, &config, &keys, &others, &sender));
     let taken = stream.account.take_over(stream.meta, receiver).await;
     let read = reading.await.unwrap_or_else(|error| Err(error.to_string()));
     let title = stream.title;
@@ -180,7 +216,7 @@ async fn take(stream: Ready, report: &mut Report) -> Option<u64> {
         let gone = number(read.messages - state.messages, "older message");
         report.say(format_args!("  {gone} beyond the stream's limits"));
     }
-    if stream.replicas > 1 {
+    if stream.replicas > kept_replicas {
         report.say(replicas(stream.replicas));
     }
     read.damage.iter().for_each(|line| report.miss(line));

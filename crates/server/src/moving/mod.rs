@@ -1,6 +1,7 @@
 //! The commands that move streams between nats-server's store folder and ours, while neither is in use: their command line, and
 //! the JetStream that runs for them, without a port and with all streams at rest.
 
+mod copies;
 mod export;
 mod folder;
 mod import;
@@ -39,6 +40,8 @@ const SYNC_NS: u64 = 1_000_000_000;
 #[derive(Debug, PartialEq, Eq)]
 struct Order {
     from: String,
+    /// Stores of the other servers of a cluster, for `import`.
+    more: Vec<String>,
     to: String,
     config: Option<String>,
 }
@@ -64,7 +67,7 @@ impl Report {
 
 fn parse(command: &str, args: &[String]) -> Result<Order, String> {
     let (mut from, mut to, mut config) = (None, None, None);
-    let mut args = args.iter();
+    let (mut args, mut more) = (args.iter(), Vec::new());
     while let Some(arg) = args.next() {
         let flag = arg.strip_prefix('-').map(|flag| flag.trim_start_matches('-'));
         let place = match flag {
@@ -72,6 +75,10 @@ fn parse(command: &str, args: &[String]) -> Result<Order, String> {
             Some("c" | "config") => &mut config,
             None if from.is_none() => {
                 from = Some(arg.clone());
+                continue;
+            }
+            None if command == "import" => {
+                more.push(arg.clone());
                 continue;
             }
             _ => return Err(format!("{command}: unexpected argument {arg:?}")),
@@ -82,7 +89,12 @@ fn parse(command: &str, args: &[String]) -> Result<Order, String> {
         }
     }
     match (from, to) {
-        (Some(from), Some(to)) => Ok(Order { from, to, config }),
+        (Some(from), Some(to)) => Ok(Order {
+            from,
+            more,
+            to,
+            config,
+        }),
         _ => Err(format!(
             "{command}: a store directory is needed, and another one behind --to"
         )),
@@ -209,13 +221,21 @@ mod tests {
         let order = parse("import", &words("/old --to /new -c f.conf")).unwrap();
         assert_eq!((order.from.as_str(), order.to.as_str()), ("/old", "/new"));
         assert_eq!(order.config.as_deref(), Some("f.conf"));
+        assert_eq!(
+            parse("import", &words("/a /b /c --to /new")).unwrap().more,
+            ["/b", "/c"]
+        );
+        assert!(parse("export", &words("/a /b --to /new")).is_err());
         for (line, told) in [
             (
                 "/old",
                 "import: a store directory is needed, and another one behind --to",
             ),
             ("/old --to", "import: --to needs a value"),
-            ("/old /new", "import: unexpected argument \"/new\""),
+            (
+                "/old /new",
+                "import: a store directory is needed, and another one behind --to",
+            ),
             ("/old --force", "import: unexpected argument \"--force\""),
         ] {
             assert_eq!(parse("import", &words(line)), Err(told.to_owned()), "{line}");

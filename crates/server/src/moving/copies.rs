@@ -1,0 +1,154 @@
+//! Chooses among the copies that the stores of a nats-server cluster have of each stream and consumer.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use natterjack_jetstream::filestore::{ConsumerMeta, ConsumerState};
+
+use super::folder::Found;
+use super::{Report, messages, number, title};
+use crate::run::err;
+
+/// The copy of a stream to import.
+#[derive(Debug)]
+pub(super) struct Chosen {
+    pub(super) best: Found,
+    /// The other copies of the same stream, for their consumers.
+    pub(super) others: Vec<Found>,
+}
+
+/// The extent of one copy.
+#[derive(Debug, Clone, Copy, Default)]
+struct Extent {
+    created_ns: i64,
+    last_seq: u64,
+    last_ts_ns: i64,
+    messages: u64,
+    is_intact: bool,
+}
+
+impl Extent {
+    /// Reads the whole copy, and checks every message.
+    fn read(copy: &Found) -> Result<Self, String> {
+        let meta = copy.meta.as_ref().map_err(Clone::clone)?;
+        let read = messages::read(&copy.folder, &meta.config.name, &copy.keys, &mut |_| Ok(()))?;
+        Ok(Self {
+            created_ns: meta.created.0,
+            last_seq: read.last_seq,
+            last_ts_ns: read.last_ts_ns,
+            messages: read.messages,
+            is_intact: read.damage.is_empty(),
+        })
+    }
+
+    /// Whether the stream was deleted and created again as `other` while this copy's server was offline. Creation times alone
+    /// do not tell, since replicas may have their own.
+    const fn is_replaced_by(&self, other: &Self) -> bool {
+        self.last_ts_ns > 0
+            && other.created_ns > self.last_ts_ns
+            && other.last_ts_ns > self.last_ts_ns
+            && other.last_seq <= self.last_seq
+    }
+}
+
+/// Positions of the copies of the current stream, the most complete first. Unreadable ones are `None`, and come last.
+fn rank(extents: &[Option<Extent>]) -> Vec<usize> {
+    let is_replaced = |copy: Extent| extents.iter().flatten().any(|other| copy.is_replaced_by(other));
+    let mut order: Vec<usize> = (0..extents.len())
+        .filter(|at| !extents[*at].is_some_and(is_replaced))
+        .collect();
+    order.sort_by_key(|at| Reverse(extents[*at].map(|copy| (copy.last_seq, copy.is_intact, copy.messages))));
+    order
+}
+
+fn choose_one(title: &str, copies: Vec<Found>, report: &mut Report) -> Option<Chosen> {
+    let mut order = vec![0];
+    if copies.len() > 1 {
+        err(&format!("Comparing {} copies of {title}", copies.len()));
+        let read: Vec<_> = copies.iter().map(Extent::read).collect();
+        order = rank(&read.iter().map(|copy| copy.clone().ok()).collect::<Vec<_>>());
+        report.say(format_args!("Copies of {title}:"));
+        for (at, (copy, extent)) in copies.iter().zip(read).enumerate() {
+            let extent = extent.map(|extent| {
+                let (count, damage) = (
+                    number(extent.messages, "message"),
+                    if extent.is_intact { "" } else { ", damaged" },
+                );
+                format!("{count}, last sequence {}{damage}", extent.last_seq)
+            });
+            let verdict = match order.iter().position(|ranked| *ranked == at) {
+                Some(0) => " (chosen)",
+                Some(_) => "",
+                None => " (an earlier stream of that name)",
+            };
+            let (Ok(text) | Err(text)) = extent;
+            report.say(format_args!("  {}: {text}{verdict}", copy.folder.display()));
+        }
+    }
+    let mut copies: Vec<_> = copies.into_iter().map(Some).collect();
+    let mut ranked = order.into_iter().filter_map(|at| copies.get_mut(at)?.take());
+    Some(Chosen {
+        best: ranked.next()?,
+        others: ranked.collect(),
+    })
+}
+
+/// Chooses one copy of each stream, and reports the choices.
+pub(super) fn choose(found: Vec<Found>, report: &mut Report) -> Vec<Chosen> {
+    let mut streams = BTreeMap::<_, Vec<Found>>::new();
+    for copy in found {
+        streams
+            .entry((copy.account.clone(), copy.name()))
+            .or_default()
+            .push(copy);
+    }
+    let chosen = |((account, name), copies): ((String, String), _)| {
+        choose_one(&title(&account, &name), copies, report)
+    };
+    streams.into_iter().filter_map(chosen).collect()
+}
+
+/// Keeps the furthest state of each consumer. Deliveries come first, since their number only grows.
+pub(super) fn keep_furthest(consumers: &mut Vec<(ConsumerMeta, ConsumerState)>) {
+    consumers.sort_by_key(|(meta, state)| {
+        let progress = (
+            state.delivered.consumer,
+            state.ack_floor.stream,
+            Reverse(state.pending.len()),
+        );
+        (meta.name.clone(), Reverse(progress))
+    });
+    consumers.dedup_by(|(next, _), (first, _)| next.name == first.name);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copy(created_ns: i64, last_seq: u64, last_ts_ns: i64, is_intact: bool) -> Option<Extent> {
+        Some(Extent {
+            created_ns,
+            last_seq,
+            last_ts_ns,
+            messages: last_seq,
+            is_intact,
+        })
+    }
+
+    #[test]
+    fn the_longest_copy_wins_and_then_an_intact_one() {
+        let copies = [
+            None,
+            copy(1, 50, 5, true),
+            copy(2, 90, 9, false),
+            copy(3, 90, 9, true),
+        ];
+        assert_eq!(rank(&copies), [3, 2, 1, 0]);
+    }
+
+    #[test]
+    fn a_stream_that_was_created_again_wins_but_a_new_replica_does_not() {
+        assert_eq!(rank(&[copy(1, 90, 9, true), copy(20, 3, 25, true)]), [1]);
+        assert_eq!(rank(&[copy(1, 90, 9, true), copy(20, 3, 2, true)]), [0, 1]);
+    }
+}

@@ -10,6 +10,7 @@ mod failover;
 #[cfg(target_os = "linux")]
 mod host_names;
 mod leader_changes;
+mod membership;
 mod offline_consumers;
 mod outages;
 mod raft_channels;

@@ -16,7 +16,7 @@ const SOON: Duration = Duration::from_secs(40);
 /// Larger than what is left in a log behind a checkpoint.
 const PAYLOAD: usize = 64 * 1024;
 
-fn jetstream_folder(server: &Server) -> PathBuf {
+pub(super) fn jetstream_folder(server: &Server) -> PathBuf {
     server.dir().join("store/jetstream")
 }
 
@@ -36,7 +36,7 @@ async fn state(server: &Server) -> Outcome<Value> {
 }
 
 /// Waits until `server` itself has `messages` of its only stream, none of them damaged.
-async fn has(server: &Server, messages: u64) -> Outcome {
+pub(super) async fn has(server: &Server, messages: u64) -> Outcome {
     eventually("all messages", SOON, || async {
         let state = state(server).await?;
         Ok((state["messages"] == messages && state.get("lost").is_none()).then_some(()))
@@ -53,7 +53,7 @@ async fn follower(servers: &[Server], stream: &str) -> Outcome<usize> {
 }
 
 /// Waits until the log of a server has `text`.
-async fn says(server: &Server, text: &str) -> Outcome {
+pub(super) async fn says(server: &Server, text: &str) -> Outcome {
     eventually(text, SOON, || async {
         Ok(server.log()?.contains(text).then_some(()))
     })

@@ -13,10 +13,10 @@ const LIMIT: Duration = Duration::from_secs(90);
 const SOON: Duration = Duration::from_secs(20);
 const ANSWER: Duration = Duration::from_secs(2);
 /// With a system account, whose user may ask for what concerns all accounts.
-const ACCOUNTS: &str = "accounts { SYS { users: [{user: sys, password: p}] }, \
+pub(super) const ACCOUNTS: &str = "accounts { SYS { users: [{user: sys, password: p}] }, \
      A { jetstream: enabled, users: [{user: a, password: p}] } }, system_account: SYS, no_auth_user: a";
 
-async fn operator(server: &Server) -> Outcome<Client> {
+pub(super) async fn operator(server: &Server) -> Outcome<Client> {
     let options = async_nats::ConnectOptions::with_user_and_password("sys".into(), "p".into());
     Ok(options.connect(server.url()).await?)
 }

@@ -39,6 +39,9 @@ pub(super) fn settings() -> Config {
         } else {
             u64::MAX
         },
+        // The core waits for room in this channel and in that of its state machine, which waits for this one too: full, it would
+        // deadlock. It allocates on demand, and each notification answers a bounded request.
+        notification_channel_size: Some(1 << 28),
         ..Config::default()
     }
 }

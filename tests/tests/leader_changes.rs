@@ -185,7 +185,7 @@ fn pulls_and_acks_wait_while_a_follower_serves_another_consumer() -> Outcome {
 }
 
 #[test]
-fn a_pull_that_only_the_killed_leader_got_is_ended() -> Outcome {
+fn a_single_pull_that_only_the_killed_leader_got_is_ended_and_repeated() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster_with(3, "", NO_ELECTIONS).await?;
         let client = servers[0].client().await?;
@@ -210,6 +210,8 @@ fn a_pull_that_only_the_killed_leader_got_is_ended() -> Outcome {
             late = pulls => late?,
             status = status => assert_eq!(status?, Some(StatusCode::TIMEOUT)),
         }
+        patient::store(&servers[0].jetstream().await?, "s.c", vec!["job".into()]).await?;
+        assert_eq!(inbox.next().await.ok_or("no message")?.payload, "job");
         Ok(())
     })
 }

@@ -1,5 +1,7 @@
 //! Moves waiting pull requests to the server that serves a consumer next, and pauses deliveries before such a move.
 
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
+
 use super::checkpoint::{put, put_bytes, take, take_bytes};
 use super::pull::{Waiting, status};
 use super::{Consumers, MOVED};
@@ -76,7 +78,12 @@ impl WaitingPulls {
 
     /// Ends the requests with `409 Leadership Change`, once for each reply subject: nats.go refills its whole buffer at
     /// every such status.
-    pub fn end(mut self, fx: &mut dyn Effects) {
+    pub fn end(self, fx: &mut dyn Effects) {
+        // nats.js `consume`, which always asks for heartbeats, pulls again after a 408 but not after a 409.
+        self.end_with_timeouts(fx, |pull| pull.heartbeat > 0);
+    }
+
+    fn end_with_timeouts(mut self, fx: &mut dyn Effects, gets_408: impl Fn(&Waiting) -> bool) {
         self.0.sort_by(|a, b| a.reply.cmp(&b.reply));
         self.0.dedup_by(|next, first| {
             let is_same = next.reply == first.reply;
@@ -88,8 +95,7 @@ impl WaitingPulls {
         });
         for pull in self.0 {
             status(fx, &pull.reply, MOVED, &pull.rest());
-            // nats.js `consume`, which always asks for heartbeats, pulls again after a 408 but not after a 409.
-            if pull.heartbeat > 0 {
+            if gets_408(&pull) {
                 let nothing = "Nats-Pending-Messages: 0\r\nNats-Pending-Bytes: 0\r\n";
                 status(fx, &pull.reply, "408 Request Timeout", nothing);
             }
@@ -110,6 +116,44 @@ impl Consumers {
     pub fn has_pull(&self, id: u32, reply: &[u8]) -> bool {
         self.get(id)
             .is_some_and(|consumer| consumer.waiting.iter().any(|pull| pull.reply == reply))
+    }
+
+    /// Whether a request for one message may be served again, although a crashed server may have served it. A message that the
+    /// client did not want must then come again.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_repeat_pull(&self, id: u32, reply: &[u8]) -> bool {
+        let redelivers =
+            |config: &ConsumerConfig| config.ack_policy == AckPolicy::Explicit && config.max_deliver <= 0;
+        self.config(id).is_some_and(redelivers) && !self.has_pull(id, reply)
+    }
+
+    /// Handles the copies of a crashed server's requests, so that official clients go on at once:
+    ///
+    /// - nats-py's `fetch` of one message ignores every status, so such requests continue where they [may](Self::may_repeat_pull).
+    ///   Its `fetch` of several ends at a second status.
+    /// - An ordered consumer of nats.js starts over at a repeated delivery, and then stalls if it had a request open. So it gets a
+    ///   message in place of the 408, and pulls after that.
+    #[doc(hidden)]
+    pub fn recover_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now, fx: &mut dyn Effects) {
+        let is_single = |pull: &Waiting| pull.left == 1 && pull.delivered == 0 && pull.heartbeat == 0;
+        let continues = |pull: &Waiting| is_single(pull) && self.may_repeat_pull(id, &pull.reply);
+        let (mut continued, ended): (Vec<_>, Vec<_>) = pulls.0.into_iter().partition(continues);
+        let is_ordered = self.config(id).is_some_and(|config| {
+            config.ack_policy == AckPolicy::None && config.durable_name.is_empty() && config.num_replicas == 1
+        });
+        let gets_message = |pull: &Waiting| is_ordered && pull.heartbeat > 0;
+        // An ordered consumer has one client. `unnamed` keeps that message out of later statuses.
+        let last = ended.iter().rfind(|pull| gets_message(pull)).cloned();
+        continued.extend(last.map(|pull| Waiting {
+            left: 1,
+            unnamed: 1,
+            bytes: 0,
+            bytes_limited: false,
+            ..pull
+        }));
+        self.adopt_pulls(id, WaitingPulls(continued), now);
+        WaitingPulls(ended).end_with_timeouts(fx, |pull| !gets_message(pull));
     }
 
     /// Continues the requests of the consumer's previous server, ahead of newer ones of the same priority.

@@ -20,6 +20,9 @@ const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 /// Tokens after the prefix of a short ack subject. The long form has domain and account before them.
 const ACK_TOKENS: usize = 7;
 
+/// Header block of a pull request that the client's server sends again after a crash of the leader.
+pub(crate) const REPEATED_PULL: &[u8] = b"NATS/1.0\r\nNatterjack-Repeated: true\r\n\r\n";
+
 /// Subject of pull requests.
 pub(super) fn pull_subject(stream: &str, consumer: &[u8]) -> Vec<u8> {
     [PULL_PREFIX, stream.as_bytes(), b".", consumer].concat()

@@ -38,6 +38,7 @@ use self::pulls::Pulls;
 use self::reads::Read;
 pub(super) use self::served::ServedBy;
 use super::inbox::{BufferedMessage, Inbox, Item};
+use super::leaderless::REPEATED_PULL;
 use super::stream::Stream;
 use super::wire::Wire;
 use crate::clock;
@@ -316,6 +317,9 @@ impl StreamTask {
             return;
         };
         if self.misses(id, &message, false) {
+            return;
+        }
+        if message.headers() == REPEATED_PULL && !self.group.consumers().may_repeat_pull(id, reply) {
             return;
         }
         if !has_api_level(message.headers()) {

@@ -230,3 +230,44 @@ fn an_ephemeral_without_client_is_removed() {
     world.pass(SECOND + SECOND / 10);
     assert_eq!(world.group.consumers().len(), 0);
 }
+
+#[test]
+fn after_a_crash_single_pulls_continue_unless_a_surplus_message_could_be_lost() {
+    for (batch, max_deliver, delivered) in [("1", -1, 1), ("1", 3, 0), ("2", -1, 0)] {
+        let (mut crashed, mut successor) = (World::new(|_| {}), World::new(|_| {}));
+        let [id, _] =
+            [&mut crashed, &mut successor].map(|world| world.consumer("c", |c| c.max_deliver = max_deliver));
+        crashed.pull(id, batch);
+        let copies = crashed.group.consumers.waiting_pulls(id).unwrap();
+        successor
+            .group
+            .consumers
+            .recover_pulls(id, copies, successor.now, &mut successor.fx);
+        assert_eq!(successor.fx.sent.len(), 2 - 2 * delivered, "a 409 and a 408");
+        successor.publish("s.a", "job");
+        assert_eq!(successor.take_deliveries().len(), delivered);
+    }
+}
+
+#[test]
+fn after_a_crash_an_ordered_consumer_gets_a_409_and_one_message() {
+    let (mut crashed, mut successor) = (World::new(|_| {}), World::new(|_| {}));
+    let [id, _] = [&mut crashed, &mut successor].map(|world| {
+        world.consumer("c", |c| {
+            (c.ack_policy, c.durable_name, c.num_replicas) = (AckPolicy::None, String::new(), 1)
+        })
+    });
+    crashed.pull(
+        id,
+        r#"{"batch":100,"expires":30000000000,"idle_heartbeat":15000000000}"#,
+    );
+    let copies = crashed.group.consumers.waiting_pulls(id).unwrap();
+    successor
+        .group
+        .consumers
+        .recover_pulls(id, copies, successor.now, &mut successor.fx);
+    assert!(matches!(&successor.fx.sent[..], [(_, status)] if status.contains("409 Leadership Change")));
+    successor.publish("s.a", "first");
+    successor.publish("s.a", "second");
+    assert_eq!(successor.take_deliveries().len(), 1);
+}

@@ -2,7 +2,7 @@
 //!
 //! A server that stops serving a consumer offers the waiting requests to the others, and the successor continues them. In
 //! case it crashes instead, it keeps the other replicas supplied with copies. These lag behind the deliveries, so a successor
-//! ends them with a status rather than send a client more than it asked for.
+//! ends most of them with a status rather than send a client more than it asked for.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -22,6 +22,8 @@ use crate::router::message::Routed;
 const SHARE_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which copies are sent again, for replicas that missed them or have restarted.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
+/// Delay before new copies are sent a second time: a replica may have been starting, or have dropped them for a late offer.
+const REPEAT_DELAY: Duration = Duration::from_millis(100);
 /// Time that a successor leaves its predecessor to offer the requests themselves.
 const OFFER_DELAY: Duration = Duration::from_millis(150);
 /// Least number of consumers with copies at which dead requests are dropped.
@@ -42,6 +44,10 @@ pub(super) struct Pulls {
     is_sharing: bool,
     /// Consumers whose copies are sent again later. A timer runs while there are any.
     to_refresh: BTreeSet<u32>,
+    /// The same for the second sending of new copies.
+    to_repeat: BTreeSet<u32>,
+    /// Consumers for which one of those timers has fired.
+    due: BTreeSet<u32>,
     /// Pulls and acks for consumers that are moving, which the stream's leader keeps for their next server.
     missed: HashMap<u32, Vec<MissedRequest>>,
 }
@@ -69,10 +75,11 @@ impl StreamTask {
 
     /// Sends copies of new requests to the other replicas, unless earlier ones are on their way.
     pub(super) fn share_pulls(&mut self) {
-        if self.pulls.is_sharing || self.pulls.unshared.is_empty() {
+        if self.pulls.is_sharing || (self.pulls.unshared.is_empty() && self.pulls.due.is_empty()) {
             return;
         }
-        let ids = std::mem::take(&mut self.pulls.unshared);
+        let new = std::mem::take(&mut self.pulls.unshared);
+        let ids = &new | &std::mem::take(&mut self.pulls.due);
         let Some((meta, group)) = self.meta_group() else {
             return;
         };
@@ -82,8 +89,10 @@ impl StreamTask {
                 continue;
             };
             let pulls = pulls.encode(clock::now());
-            if !pulls.is_empty() {
-                self.refresh_later(id);
+            match (pulls.is_empty(), new.contains(&id)) {
+                (true, _) => {}
+                (false, true) => self.share_later(id, REPEAT_DELAY, |pulls| &mut pulls.to_repeat),
+                (false, false) => self.share_later(id, REFRESH_INTERVAL, |pulls| &mut pulls.to_refresh),
             }
             copies.push((id, Encoded::new(&pulls)));
         }
@@ -96,15 +105,18 @@ impl StreamTask {
         });
     }
 
-    fn refresh_later(&mut self, id: u32) {
-        if self.pulls.to_refresh.is_empty() {
+    fn share_later(&mut self, id: u32, delay: Duration, waiting: fn(&mut Pulls) -> &mut BTreeSet<u32>) {
+        if waiting(&mut self.pulls).is_empty() {
             let stream = Arc::clone(&self.stream);
             tokio::spawn(async move {
-                clock::pause(REFRESH_INTERVAL).await;
-                stream.call(|task| task.pulls.unshared.append(&mut task.pulls.to_refresh));
+                clock::pause(delay).await;
+                stream.call(move |task| {
+                    let ids = std::mem::take(waiting(&mut task.pulls));
+                    task.pulls.due.extend(ids);
+                });
             });
         }
-        self.pulls.to_refresh.insert(id);
+        waiting(&mut self.pulls).insert(id);
     }
 
     /// Keeps copies of the requests that wait at server `from`.
@@ -114,15 +126,15 @@ impl StreamTask {
             |(id, pulls): &(u32, Encoded)| Some((*id, (from, WaitingPulls::decode(&pulls.bytes(), now)?)));
         let pulls = &mut self.pulls;
         pulls.copies.extend(copies.iter().filter_map(decode));
-        if pulls.copies.len() > pulls.prune_at {
+        if pulls.copies.len() > pulls.prune_at.max(PRUNE_MIN) {
             pulls
                 .copies
                 .retain(|_, (_, copies)| copies.retain_live(now, &self.wire));
-            pulls.prune_at = PRUNE_MIN.max(2 * pulls.copies.len());
+            pulls.prune_at = 2 * pulls.copies.len();
         }
     }
 
-    /// Ends the requests that waited at the previous server of consumer `id`, unless that server offers them soon.
+    /// Ends or continues the requests that waited at the previous server of consumer `id`, unless that server offers them soon.
     pub(in crate::jetstream) fn end_orphaned_pulls(&self, id: u32) {
         if !self.pulls.copies.contains_key(&id) {
             return;
@@ -135,7 +147,10 @@ impl StreamTask {
                     && let Some((_, mut pulls)) = task.pulls.copies.remove(&id)
                     && pulls.retain_live(clock::now(), &task.wire)
                 {
-                    pulls.end(&mut task.wire);
+                    task.group
+                        .consumers()
+                        .recover_pulls(id, pulls, clock::now(), &mut task.wire);
+                    task.pulls.unshared.insert(id);
                 }
             });
         });

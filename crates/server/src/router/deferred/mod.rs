@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::message::OwnedMessage;
-use self::recent_pulls::RecentPulls;
+use self::recent_pulls::{Pull, RecentPulls};
 use super::lane::Lane;
 use super::message::Routed;
 use super::sub::{Sub, SubRef, Target};
@@ -159,7 +159,7 @@ impl Deferrals {
                 Target::Gateway(remote) => remote.gateway.conn.is_closed(),
                 _ => false,
             };
-            let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().take(name, clock::mono()));
+            let lost_pulls = has_crashed.then(|| self.recent_pulls.lock().of(name, clock::mono()));
             self.begin(
                 &mut self.state.lock(),
                 lane,
@@ -169,7 +169,7 @@ impl Deferrals {
         }
     }
 
-    fn begin(&self, state: &mut State, lane: Lane, stream: Arc<Assigned>, lost_pulls: Vec<Vec<u8>>) {
+    fn begin(&self, state: &mut State, lane: Lane, stream: Arc<Assigned>, lost_pulls: Vec<Pull>) {
         let name = stream.config.name.as_bytes();
         if state.changes.contains_key(name) {
             return;
@@ -214,9 +214,12 @@ impl Lane {
             return true;
         }
         if let Some(reply) = message.reply
-            && let Some(stream) = leaderless::pulled_stream(message.subject)
+            && leaderless::pulled_stream(message.subject).is_some()
         {
-            deferrals.recent_pulls.lock().push(stream, reply, clock::mono());
+            deferrals
+                .recent_pulls
+                .lock()
+                .push(message.subject, reply, message.payload(), clock::mono());
         }
         self.hand_out(message.subject, &found, None, message) || self.defer_unclaimed(message)
     }

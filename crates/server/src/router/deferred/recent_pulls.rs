@@ -3,20 +3,27 @@
 
 use std::collections::VecDeque;
 
+use natterjack_jsapi::ack::parse_pull;
+
+use crate::jetstream::leaderless::{REPEATED_PULL, pulled_stream};
 use crate::router::lane::Lane;
+use crate::router::message::Routed;
 
 /// Age up to which a request may be unknown to the followers, nanoseconds.
 const RECENT_NS: u64 = 250_000_000;
 /// Most remembered requests of an account.
 const PULLS_MAX: usize = 1024;
+/// Largest remembered request, bytes.
+const PULL_BYTES_MAX: usize = 1024;
 /// Ends a single fetch. A continuous consumer, whose request may have been served or copied, changes nothing for it.
 const TIMEOUT: &[u8] =
     b"NATS/1.0 408 Request Timeout\r\nNats-Pending-Messages: 0\r\nNats-Pending-Bytes: 0\r\n\r\n";
 
-#[derive(Debug, Default)]
-struct Pull {
-    stream: Vec<u8>,
+#[derive(Debug, Clone, Default)]
+pub(super) struct Pull {
+    subject: Vec<u8>,
     reply: Vec<u8>,
+    body: Vec<u8>,
     until_ns: u64,
 }
 
@@ -25,33 +32,49 @@ struct Pull {
 pub(super) struct RecentPulls(VecDeque<Pull>);
 
 impl RecentPulls {
-    pub(super) fn push(&mut self, stream: &[u8], reply: &[u8], now_ns: u64) {
+    pub(super) fn push(&mut self, subject: &[u8], reply: &[u8], body: &[u8], now_ns: u64) {
+        if subject.len() + reply.len() + body.len() > PULL_BYTES_MAX {
+            return;
+        }
         let is_full = self.0.len() >= PULLS_MAX;
         // Reusing the oldest entry saves its allocations.
         let oldest = self.0.pop_front_if(|pull| is_full || pull.until_ns < now_ns);
         let mut pull = oldest.unwrap_or_default();
-        stream.clone_into(&mut pull.stream);
+        subject.clone_into(&mut pull.subject);
         reply.clone_into(&mut pull.reply);
+        body.clone_into(&mut pull.body);
         pull.until_ns = now_ns + RECENT_NS;
         self.0.push_back(pull);
     }
 
-    /// Takes the reply subjects of the recent requests to `stream`, each once.
-    pub(super) fn take(&mut self, stream: &[u8], now_ns: u64) -> Vec<Vec<u8>> {
-        let is_lost = |pull: &&Pull| pull.stream == stream && pull.until_ns >= now_ns;
-        let lost = self.0.iter().filter(is_lost);
-        let mut replies: Vec<_> = lost.map(|pull| pull.reply.clone()).collect();
-        self.0.retain(|pull| pull.stream != stream);
-        replies.sort_unstable();
-        replies.dedup();
-        replies
+    /// The recent requests to `stream`: the last one of each reply subject.
+    pub(super) fn of(&self, stream: &[u8], now_ns: u64) -> Vec<Pull> {
+        let recent = self.0.iter().rev().take_while(|pull| pull.until_ns >= now_ns);
+        let mut pulls: Vec<_> = recent
+            .filter(|pull| pulled_stream(&pull.subject) == Some(stream))
+            .cloned()
+            .collect();
+        pulls.sort_by(|one, other| one.reply.cmp(&other.reply));
+        pulls.dedup_by(|next, first| next.reply == first.reply);
+        pulls
     }
 }
 
-/// Ends the requests with these reply subjects.
-pub(super) fn end(lane: &mut Lane, replies: &[Vec<u8>]) {
-    for reply in replies {
-        lane.send_status(reply, TIMEOUT);
+/// Ends `pulls`. Those for one message also go to the next leader, since nats-py's `fetch` ignores their status.
+pub(super) fn recover(lane: &mut Lane, pulls: &[Pull]) {
+    for pull in pulls {
+        lane.send_status(&pull.reply, TIMEOUT);
+        if parse_pull(&pull.body)
+            .is_ok_and(|request| request.batch <= 1 && !request.no_wait && request.idle_heartbeat.0 == 0)
+        {
+            lane.route(&Routed {
+                subject: &pull.subject,
+                reply: Some(&pull.reply),
+                headers_len: REPEATED_PULL.len(),
+                body: &[REPEATED_PULL, &pull.body].concat(),
+                ..Routed::default()
+            });
+        }
     }
     lane.flush();
 }
@@ -60,24 +83,29 @@ pub(super) fn end(lane: &mut Lane, replies: &[Vec<u8>]) {
 mod tests {
     use super::*;
 
+    const OF_S: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.S.c";
+
     #[test]
-    fn only_recent_pulls_of_the_stream_are_ended_and_each_once() {
+    fn only_the_last_recent_pull_of_each_client_of_the_stream_counts() {
         let mut pulls = RecentPulls::default();
-        pulls.push(b"S", b"old", 0);
-        for (stream, reply) in [(b"S", b"a"), (b"T", b"b"), (b"S", b"a")] {
-            pulls.push(stream, reply, 10);
-        }
-        assert_eq!(pulls.take(b"S", RECENT_NS + 1), [b"a"]);
-        assert!(pulls.take(b"S", RECENT_NS + 1).is_empty());
-        assert_eq!(pulls.take(b"T", RECENT_NS + 1), [b"b"]);
+        pulls.push(OF_S, b"old", b"1", 0);
+        pulls.push(OF_S, b"a", b"2", 10);
+        pulls.push(OF_S, b"a", b"3", 10);
+        pulls.push(b"$JS.API.CONSUMER.MSG.NEXT.T.c", b"b", b"4", 10);
+        let bodies: Vec<_> = pulls
+            .of(b"S", RECENT_NS + 1)
+            .into_iter()
+            .map(|pull| pull.body)
+            .collect();
+        assert_eq!(bodies, [b"3"]);
     }
 
     #[test]
     fn the_number_of_pulls_is_bounded() {
         let mut pulls = RecentPulls::default();
         for n in 0..2 * PULLS_MAX {
-            pulls.push(b"S", &n.to_be_bytes(), 0);
+            pulls.push(OF_S, &n.to_be_bytes(), b"", 0);
         }
-        assert_eq!(pulls.take(b"S", 0).len(), PULLS_MAX);
+        assert_eq!(pulls.of(b"S", 0).len(), PULLS_MAX);
     }
 }

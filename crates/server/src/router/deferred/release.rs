@@ -44,9 +44,9 @@ pub(super) async fn run(
     mut lane: Lane,
     stream: Arc<Assigned>,
     elected: Arc<Notify>,
-    lost_pulls: Vec<Vec<u8>>,
+    lost_pulls: Vec<recent_pulls::Pull>,
 ) {
-    recent_pulls::end(&mut lane, &lost_pulls);
+    recent_pulls::recover(&mut lane, &lost_pulls);
     let account = Arc::clone(&lane.account);
     let deferrals = &account.deferrals;
     loop {

@@ -208,6 +208,9 @@ impl Cluster {
     fn copy_store(&self, n: usize) -> Outcome {
         let folder = &self.nodes[n].folder;
         let (store, old) = (folder.join("store"), folder.join("old"));
+        if old.exists() {
+            std::fs::remove_dir_all(&old)?;
+        }
         for files in [Files::WholeLog, Files::Messages, Files::State] {
             for path in files.all(&store)? {
                 let copy = old.join(path.strip_prefix(&store)?);

@@ -11,6 +11,7 @@ mod faults;
 mod load;
 mod many;
 mod network;
+mod operator;
 mod pauses;
 mod preload;
 mod probes;
@@ -20,6 +21,7 @@ mod registers;
 mod scenarios;
 mod servers;
 mod upgrade;
+mod workloads;
 
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -1,17 +1,18 @@
-//! Random faults under load, for as long as `--minutes` says.
+//! Random faults and operator actions under load, for as long as `--minutes` says.
 
 use std::time::{Duration, Instant};
 
 use natterjack_tests::{Noise, Outcome};
 
-use crate::check::settled;
 use crate::damage as harm;
 use crate::faults::{Fault, suffer};
 use crate::load::Load;
 use crate::network::can_cut;
+use crate::operator::{self, await_all};
 use crate::registers::Registers;
 use crate::scenarios::{fill, finish};
 use crate::servers::Cluster;
+use crate::workloads::Workloads;
 
 /// Has one fault after the other happen until the given minutes are over.
 pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
@@ -32,16 +33,26 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
     fill(cluster).await?;
     cluster.keep_old().await?;
     let registers = Registers::begin(cluster).await?;
+    let workloads = Workloads::begin(cluster).await?;
     let end = Instant::now() + Duration::from_secs_f64(cluster.given.minutes * 60.0);
     let mut noise = Noise::new(cluster.given.seed);
-    let (mut faults, mut worst) = (0, 0.0f64);
+    let (mut faults, mut actions, mut worst) = (0, 0, 0.0f64);
     while Instant::now() < end {
         let fault = kinds[noise.below(kinds.len())];
         let n = noise.below(cluster.nodes.len());
+        if noise.below(5) == 0 {
+            let action = operator::ALL[noise.below(operator::ALL.len())];
+            crate::say(&format!("{action:?} with {}", cluster.nodes[n].name));
+            action.run(cluster, n, &mut noise).await?;
+            // Replicas have other folders now.
+            cluster.keep_old().await?;
+            actions += 1;
+            continue;
+        }
         crate::say(&format!("{fault:?} of {}", cluster.nodes[n].name));
         if matches!(fault, Fault::Damage(..)) {
             // Two damaged copies of three may be more than can be healed.
-            settled(cluster, 3).await?;
+            await_all(cluster, 3, "").await?;
         }
         match suffer(cluster, &load, fault, n).await {
             Ok(gap) => {
@@ -56,8 +67,9 @@ pub(crate) async fn run(cluster: &mut Cluster) -> Outcome<String> {
         }
     }
     let registers = registers.end().await?;
+    let workloads = workloads.end(cluster).await?;
     let told = finish(cluster, load, 3).await?;
     Ok(format!(
-        "{faults} faults, longest pause {worst:.1} s; {registers}; {told}"
+        "{faults} faults, longest pause {worst:.1} s; {actions} operator actions; {workloads}; {registers}; {told}"
     ))
 }

@@ -218,7 +218,7 @@ pub(crate) const IN_PRODUCTION: [&str; 2] = ["leader-kill", "rolling-restart"];
 /// Random faults for `--minutes`.
 pub(crate) const RANDOM: Scenario = Scenario {
     name: "random",
-    about: "random faults, one after the other",
+    about: "random faults and operator actions, one after the other",
     is_selected: false,
     run: |c| Box::pin(crate::random::run(c)),
 };

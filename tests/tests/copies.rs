@@ -287,7 +287,7 @@ fn a_move_is_taken_back_while_it_is_under_way() -> Outcome {
         let asked = place_on_paused(&fourth, &client, "STREAM.PEER.REMOVE.S", &evacuated).await?;
         assert_eq!(asked["success"], true, "{asked}");
         let scaled = api(&client, "STREAM.UPDATE.S", r#"{"name":"S","num_replicas":1}"#).await?;
-        assert_eq!(scaled["error"]["err_code"], 10226, "{scaled}");
+        assert_eq!(scaled["error"]["err_code"], 10124, "{scaled}");
         let second = api(&client, "ACCOUNT.STREAM.MOVE.$G.S", "").await?;
         assert_eq!(second["error"]["err_code"], 10124, "{second}");
         // The meta leader has answered; the stream's leader may learn of the move later.

@@ -146,7 +146,7 @@ fn removing_the_target_of_a_move_keeps_the_stream() -> Outcome {
 }
 
 #[test]
-fn a_stream_that_loses_its_only_server_says_so() -> Outcome {
+fn a_stream_that_loses_its_only_server_says_so_and_a_returning_copy_is_kept() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, ACCOUNTS).await?;
         let lost = create(&servers, 1).await?[0];
@@ -159,7 +159,8 @@ fn a_stream_that_loses_its_only_server_says_so() -> Outcome {
             (&advisory["account"], &advisory["stream"]),
             (&json!("A"), &json!("S"))
         );
-        Ok(())
+        servers[lost].restart().await?;
+        says(&servers[lost], "'A > S' with 20 messages is not taken back").await
     })
 }
 
@@ -219,6 +220,43 @@ fn removing_lost_servers_restores_the_quorum_of_their_stream() -> Outcome {
             healthy(&servers[at]).await?;
         }
         Ok(())
+    })
+}
+
+#[test]
+fn a_scale_down_gets_a_stream_back_and_the_lost_copy_is_set_aside() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, ACCOUNTS).await?;
+        let [lost, survivor] = create(&servers, 2).await?[..] else {
+            return Err("not two replicas".into());
+        };
+        servers[lost].kill().await?;
+        succeed(
+            &servers[survivor].client().await?,
+            "STREAM.UPDATE.S",
+            json!({"name": "S", "num_replicas": 1}),
+        )
+        .await?;
+        continues(&servers[survivor]).await?;
+        servers[lost].restart().await?;
+        says(&servers[lost], "'A > S' with 20 messages is not taken back").await?;
+        healthy(&servers[lost]).await
+    })
+}
+
+#[test]
+fn a_stream_that_is_reassigned_twice_waits_for_its_offline_copy() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(4, ACCOUNTS).await?;
+        let source = create(&servers, 1).await?[0];
+        servers[source].kill().await?;
+        let admin = operator(&servers[(source + 1) % 4]).await?;
+        for at in (0..4).map(|n| (source + n) % 4) {
+            succeed(&admin, "SERVER.EVACUATE", json!({"peer": format!("n{}", at + 1)})).await?;
+        }
+        servers[source].restart().await?;
+        holders(&servers[source], 1).await?;
+        continues(&servers[source]).await
     })
 }
 

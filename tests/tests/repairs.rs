@@ -1,11 +1,12 @@
 //! Servers whose disks lost something, or missed that streams went: replicas are made anew from the others, which go on meanwhile,
 //! and what no stream needs is removed.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_nats::jetstream::stream::Config;
+use futures_util::StreamExt as _;
 use natterjack_tests::patient::{self, fill};
 use natterjack_tests::{Outcome, Server, api, cluster, eventually, healthy, restore, run_within, snapshot};
 use serde_json::{Value, json};
@@ -250,14 +251,15 @@ fn a_healed_segment_stays_healed() -> Outcome {
 }
 
 #[test]
-fn the_only_replica_goes_on_without_its_checkpoints_and_keeps_its_segments() -> Outcome {
+fn the_only_replica_is_rebuilt_from_its_segments() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
         let made = patient::api(&servers[0].client().await?, "STREAM.CREATE.S", r#"{"name":"S"}"#).await?;
         assert!(made.get("error").is_none(), "{made}");
         let at = (follower(&servers, "S").await? + 2) % 3;
         let jetstream = servers[at].jetstream().await?;
-        for _ in 0..100 {
+        // Enough for the start of the log to be purged.
+        for _ in 0..300 {
             patient::store(&jetstream, "S", vec![vec![7; 8 * PAYLOAD].into()]).await?;
         }
         servers[at].interrupt().await?;
@@ -268,42 +270,45 @@ fn the_only_replica_goes_on_without_its_checkpoints_and_keeps_its_segments() -> 
         }
         servers[at].restart().await?;
         let jetstream = servers[at].jetstream().await?;
-        let ack = eventually("an acknowledgement", SOON, || async {
-            Ok(jetstream.publish("S", "more".into()).await?.await.ok())
-        })
-        .await?;
-        // The journal has everything if nothing was purged yet.
-        let is_replayed = ack.sequence > 100;
-        assert!(is_replayed || first.with_extension("dat.damaged").exists());
-        Ok(())
+        assert_eq!(patient::store(&jetstream, "S", vec!["more".into()]).await?, [301]);
+        says(&servers[at], "messages are taken from segments").await?;
+        has(&servers[at], 301).await
     })
 }
 
 /// Each server in turn, since the one that would found a new cluster took its empty store for a new one.
 #[test]
-fn the_loss_of_the_only_replica_is_reported() -> Outcome {
+fn the_loss_of_the_only_replica_is_reported_and_its_durables_return() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(3, "").await?;
         let client = servers[0].client().await?;
-        let mut holders = BTreeSet::new();
+        let mut holders = BTreeMap::new();
         for name in ["A", "B", "C"] {
             let config = json!({ "name": name }).to_string();
             let made = patient::api(&client, &format!("STREAM.CREATE.{name}"), &config).await?;
-            holders.extend(made["cluster"]["leader"].as_str().map(str::to_owned));
+            holders.insert(made["cluster"]["leader"].to_string(), name);
         }
         assert_eq!(holders.len(), 3, "{holders:?}");
-        for server in &mut servers {
-            server.interrupt().await?;
-            // With the journal, since a short stream is replayed from it.
-            lose(&jetstream_folder(server))?;
-            server.restart().await?;
-            let server = &*server;
-            says(server, "no other server has the stream").await?;
-            eventually("an ill server", SOON, || async {
-                let page = server.page("/healthz").await?;
-                Ok(page.contains("messages may be lost").then_some(()))
-            })
+        for (at, name) in holders.into_values().enumerate() {
+            let client = servers[(at + 1) % 3].client().await?;
+            let mut advisories = client
+                .subscribe(format!("$JS.EVENT.ADVISORY.STREAM.DATA_LOST.{name}"))
+                .await?;
+            let request = json!({"stream_name": name, "config": {"durable_name": "c", "max_deliver": 7}});
+            patient::api(
+                &client,
+                &format!("CONSUMER.CREATE.{name}.c"),
+                &request.to_string(),
+            )
             .await?;
+            servers[at].interrupt().await?;
+            // With the journal, since a short stream is replayed from it.
+            lose(&jetstream_folder(&servers[at]))?;
+            servers[at].restart().await?;
+            advisories.next().await.ok_or("no advisory")?;
+            healthy(&servers[at]).await?;
+            let info = patient::api(&client, &format!("CONSUMER.INFO.{name}.c"), "").await?;
+            assert_eq!(info["config"]["max_deliver"], 7, "{info}");
         }
         Ok(())
     })

@@ -21,6 +21,7 @@ pub const EMPTY_REQUEST: Status = "408 Empty Request";
 pub const MALFORMED_REQUEST: Status = "408 Malformed Request";
 /// No such message.
 pub const NOT_FOUND: Status = "404 Message Not Found";
+const DAMAGED: Status = "500 Message Is Damaged";
 /// No such messages.
 pub const NO_RESULTS: Status = "404 No Results";
 /// Too many subjects.
@@ -112,6 +113,16 @@ pub fn find(store: &mut dyn MsgStore, request: &MsgGet) -> Option<Message> {
     store.next(&filter_of(&request.next_by_subj)?, from)
 }
 
+/// Whether a request that [`find`] cannot answer names a damaged message. A client must not take that for a missing one.
+#[doc(hidden)]
+pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
+    let seq = match request.last_by_subj.as_bytes() {
+        [] => Some(Seq(request.seq)),
+        subject => store.last_for(subject),
+    };
+    seq.is_some_and(|seq| matches!(store.load(seq), Err(natterjack_store::LoadError::Lost)))
+}
+
 /// Looks up the messages of a request that passed [`check`]; `bytes_max` bounds answers that set no limit.
 ///
 /// # Errors
@@ -121,7 +132,14 @@ pub fn answer(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
         return multi_last(store, request, bytes_max).map(Answer::Many);
     }
     if request.batch == 0 {
-        return find(store, request).map(Answer::One).ok_or(NOT_FOUND);
+        let found = find(store, request).map(Answer::One);
+        return found.ok_or_else(|| {
+            if is_damaged(store, request) {
+                DAMAGED
+            } else {
+                NOT_FOUND
+            }
+        });
     }
     // A negative number counts as zero, as in nats-server.
     let count = usize::try_from(request.batch).unwrap_or(0);

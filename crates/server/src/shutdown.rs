@@ -86,7 +86,7 @@ pub(crate) async fn stop_jetstream(server: &Server) {
     };
     tracing::info!("Initiating JetStream Shutdown...");
     if let Some(group) = jetstream.group() {
-        group.hand_over_all().await;
+        group.prepare_shutdown().await;
     }
     jetstream.stop().await;
     *stopped = true;

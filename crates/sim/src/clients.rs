@@ -6,14 +6,10 @@ use natterjack_jsapi::ack::AckSubject;
 use natterjack_raft::member::ServerId;
 
 use crate::pace;
-use crate::site::Letter;
+use crate::server::Letter;
 use crate::streams::{Kind, Spec, consumer};
 use crate::time::{chance, ms, now, pass, random, us, within};
-use crate::world::{SERVERS, World};
-
-fn any_server() -> ServerId {
-    1 + random(SERVERS.len() as u64)
-}
+use crate::world::World;
 
 /// The sequence a PubAck tells.
 fn told_seq(answer: &str) -> Option<u64> {
@@ -24,11 +20,11 @@ fn told_seq(answer: &str) -> Option<u64> {
 
 /// Publishes through `home`, and gives the sequence if the acknowledgement comes in time.
 async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option<u64> {
-    let mut letters = world.client(format!("pub.{}.{id}", spec.group), home);
+    let mut letters = world.client(format!("pub.{}.{id}", spec.id), home);
     pass(us(50 + random(300))).await;
     let (subject, reply) = (
-        format!("s{}.{}", spec.group, random(8)),
-        format!("pub.{}.{id}", spec.group),
+        format!("s{}.{}", spec.id, random(8)),
+        format!("pub.{}.{id}", spec.id),
     );
     let headers = format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n");
     let message = Incoming {
@@ -37,8 +33,9 @@ async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option
         headers: headers.as_bytes(),
         payload: id.as_bytes(),
     };
-    world.tell(home, spec.group, |site, now| {
-        site.group.publish(now, &message, &mut site.out);
+    world.tell(home, spec.id, |site, now| {
+        site.term()
+            .map(|_| site.group.publish(now, &message, &mut site.out))
     });
     let answer: Letter = within(ms(300 + random(700)), letters.recv()).await??;
     told_seq(&answer.payload)
@@ -53,7 +50,7 @@ pub(crate) async fn publisher(
 ) {
     for n in 0.. {
         let id = format!("{number}.{n}");
-        let mut home = any_server();
+        let mut home = world.any_server();
         let seq = loop {
             if is_over() || world.checks().is_broken() {
                 return;
@@ -61,51 +58,47 @@ pub(crate) async fn publisher(
             if let Some(seq) = publish(&world, &spec, home, &id).await {
                 break seq;
             }
-            home = any_server();
+            home = world.any_server();
             pass(ms(random(50))).await;
         };
-        let told = world.checks().messages.lock().acknowledged(spec.group, seq, &id);
-        world.checks().hold(told);
+        let told = world.checks().messages.lock().acknowledged(spec.id, seq, &id);
+        world.checks().hold_for(spec.id, told);
         let pause = pace::pause(&world.lull().lock());
         pass(pause).await;
     }
 }
 
-/// Has the leader make the consumer unless it is there.
-pub(crate) async fn create(world: &World, spec: &Spec, name: &str) {
-    let make = |site: &mut crate::site::Site, now| {
-        if site.group.consumers().lookup(name).is_some() {
-            return true;
+/// Creates the consumer at the stream's leader. Returns whether it exists already.
+pub(crate) fn create(world: &World, spec: &Spec, name: &str) -> bool {
+    let exists = world.lead(spec.id, |site, now| {
+        let exists = site.group.consumers().lookup(name).is_some();
+        // The server's API makes one consumer at a time as well.
+        if !exists && site.group.is_settled() {
+            let command = site.group.prepare_consumer(name.into(), consumer(name), now);
+            site.group.propose(command, None);
+            site.round(now);
         }
-        let command = site.group.prepare_consumer(name.into(), consumer(name), now);
-        site.group.propose(command, None);
-        site.round(now);
-        false
-    };
-    while world.lead(spec.group, make) != Some(true) {
-        pass(ms(100)).await;
-    }
+        exists
+    });
+    exists == Some(true)
 }
 
-/// Takes messages from a consumer until `is_over`.
-pub(crate) async fn subscriber(
-    world: World,
-    spec: Spec,
-    name: String,
-    number: u64,
-    is_over: impl Fn() -> bool + Send + 'static,
-) {
-    let inbox = format!("in.{}.{name}.{number}", spec.group);
-    while !is_over() && !world.checks().is_broken() {
-        let home = any_server();
+/// Takes messages from a consumer until the run ends.
+pub(crate) async fn subscriber(world: World, spec: Spec, name: String, number: u64) {
+    let inbox = format!("in.{}.{name}.{number}", spec.id);
+    loop {
+        if spec.is_imported || world.checks().is_forfeited(spec.id) {
+            create(&world, &spec, &name);
+        }
+        let home = world.any_server();
         let mut letters = world.client(inbox.clone(), home);
         let batch = 1 + random(20);
         let request = format!(r#"{{"batch":{batch},"expires":300000000}}"#);
-        world.tell(home, spec.group, |site, now| {
-            if let Some(id) = site.group.consumers().lookup(&name) {
-                site.group
-                    .on_pull(id, now, inbox.as_bytes(), request.as_bytes(), &mut site.out);
-            }
+        world.tell(home, spec.id, |site, now| {
+            let id = site.served(&name)?;
+            site.group
+                .on_pull(id, now, inbox.as_bytes(), request.as_bytes(), &mut site.out);
+            Some(())
         });
         let end = now() + ms(350);
         let mut left = batch;
@@ -135,15 +128,15 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
                 .checks()
                 .deliveries
                 .lock()
-                .sent(spec.group, name, ack.stream_seq);
+                .sent(spec.id, name, ack.stream_seq);
             (b"+ACK", Some(format!("acked.{name}.{}", ack.stream_seq)))
         }
     };
     let confirm = confirm.as_ref().map(|confirm| confirm.as_bytes());
-    world.tell(home, spec.group, |site, now| {
-        if let Some(id) = site.group.consumers().lookup(name) {
-            site.group.on_ack(id, now, &ack, (body, confirm), &mut site.out);
-        }
+    world.tell(home, spec.id, |site, now| {
+        let id = site.served(name)?;
+        site.group.on_ack(id, now, &ack, (body, confirm), &mut site.out);
+        Some(())
     });
 }
 
@@ -151,17 +144,17 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
 pub(crate) async fn cleaner(world: World, spec: Spec, is_over: impl Fn() -> bool + Send + 'static) {
     while !is_over() && !world.checks().is_broken() {
         pass(ms(300 + random(1500))).await;
-        let Some(seq) = world.checks().messages.lock().any(spec.group, random(u64::MAX)) else {
+        let Some(seq) = world.checks().messages.lock().any(spec.id, random(u64::MAX)) else {
             continue;
         };
         let command = if chance(60) || spec.kind != Kind::Limited {
-            world.checks().messages.lock().deletes(spec.group, seq);
+            world.checks().messages.lock().deletes(spec.id, seq);
             Command::Delete {
                 seq,
                 erase: chance(30),
             }
         } else {
-            world.checks().messages.lock().purges(spec.group, seq);
+            world.checks().messages.lock().purges(spec.id, seq);
             Command::Purge {
                 filter: String::new(),
                 up_to: seq,
@@ -170,8 +163,8 @@ pub(crate) async fn cleaner(world: World, spec: Spec, is_over: impl Fn() -> bool
         };
         world
             .checks()
-            .note(format_args!("a client asks group {} for {command:?}", spec.group));
-        world.lead(spec.group, |site, now| {
+            .note(format_args!("a client asks stream {} for {command:?}", spec.id));
+        world.lead(spec.id, |site, now| {
             site.group.propose(command, None);
             site.round(now);
         });

@@ -1,20 +1,24 @@
 //! The disk of a server, with the store on it. It outlives the server: a power cut leaves what was forced out, and any part of the rest.
 
+mod catalog;
+mod log;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use natterjack_raft::member::{Done, Extent, JournalLog, LogStorage, Position, Record, ServerId, Vote};
+use natterjack_raft::member::{Done, ServerId, Vote};
 use natterjack_store::disk::sim::{Crash, Faults, SimDisk, Stale};
-use natterjack_store::{Disk, GroupId, Health, LogIndex, MsgStore, Store, StoreOptions, StreamOptions};
+use natterjack_store::{Disk, Health, Store, StoreOptions};
 use parking_lot::Mutex;
 
+use self::catalog::Catalog;
+pub(crate) use self::catalog::stream_options;
+pub(crate) use self::log::Identity;
 use crate::checks::Checks;
-use crate::mutants::has;
 use crate::time::{pass, random, spawn, us};
 
 const ROOT: &str = "/store";
@@ -44,20 +48,12 @@ struct State {
     is_harmed: bool,
     /// Votes in files of their own, by group: the mistake that the one queue is there to prevent.
     votes: BTreeMap<u64, Vote>,
-    /// Numbers that the store gave its replicas, by group. The server's own list of them is not simulated.
-    replicas: BTreeMap<u64, GroupId>,
-    next: u32,
+    catalog: Catalog,
 }
 
-/// A replica as the disk has it.
-pub(crate) struct Stored {
-    pub(crate) log: Arc<JournalLog>,
-    /// The log as the member gets it: writes take their time.
-    pub(crate) storage: Arc<dyn LogStorage>,
-    pub(crate) messages: Box<dyn MsgStore>,
-    /// Whether the server had a replica of the group before.
-    pub(crate) is_known: bool,
-}
+/// The content of a disk; an empty one by default.
+#[derive(Default)]
+pub(crate) struct Image(SimDisk, Catalog);
 
 /// The disk of one server.
 #[derive(Clone)]
@@ -86,8 +82,7 @@ impl ServerDisk {
             is_writing: false,
             is_harmed: false,
             votes: BTreeMap::new(),
-            replicas: BTreeMap::new(),
-            next: 1,
+            catalog: Catalog::default(),
         };
         Self {
             me,
@@ -107,63 +102,30 @@ impl ServerDisk {
         }
         let disk = Arc::new(state.disk.clone());
         let store = Store::open_stepped(disk, Path::new(ROOT), &options())?;
+        state.catalog.release_removed(&store);
         state.store = Some(store.clone());
         Ok(store)
     }
 
-    /// Groups of which there are replicas.
-    pub(crate) fn replicas(&self) -> Vec<u64> {
-        self.state.lock().replicas.keys().copied().collect()
-    }
-
-    /// Opens the stored replica of `group`, or creates it.
-    ///
-    /// # Errors
-    /// When it cannot be opened.
-    pub(crate) fn open(&self, group: u64) -> io::Result<Stored> {
-        let store = self.store()?;
-        let options = StreamOptions {
-            segment_bytes: 16 * 1024,
-            ..StreamOptions::default()
-        };
-        let known = self.state.lock().replicas.get(&group).copied();
-        let (log, messages) = match known {
-            Some(local) => store.open_member_stream(local, &options)?,
-            None => {
-                let mut state = self.state.lock();
-                let local = GroupId(state.next);
-                state.next += 1;
-                state.replicas.insert(group, local);
-                drop(state);
-                store.create_member_stream(local, &options)?
-            }
-        };
-        if let Health::Damaged(reports) = store.health() {
-            let found = format!("{}/{group} finds {reports:?}", self.me);
-            if self.state.lock().is_harmed {
+    /// Checks that the store reports damage only if there is any.
+    pub(crate) fn check_health(&self) {
+        let state = self.state.lock();
+        if let Some(Health::Damaged(reports)) = state.store.as_ref().map(Store::health) {
+            let found = format!("{} finds {reports:?}", self.me);
+            if state.is_harmed {
                 self.checks.note(format_args!("{found}"));
             } else {
                 self.checks.hold(Err(format!("{found} on a disk without damage")));
             }
         }
-        let log = JournalLog::open(log)?;
-        let storage = Arc::new(Written {
-            group,
-            log: Arc::clone(&log),
-            disk: self.clone(),
-        });
-        Ok(Stored {
-            log,
-            storage,
-            messages,
-            is_known: known.is_some(),
-        })
     }
 
-    /// Deletes the replica of `group` for good.
-    pub(crate) fn forget(&self, group: u64) {
-        self.state.lock().replicas.remove(&group);
-        self.checks.votes.lock().forget((group, self.me));
+    pub(crate) fn journal_files(&self) -> usize {
+        let files = self.state.lock().disk.files();
+        files
+            .iter()
+            .filter(|(path, _)| path.extension().is_some_and(|kind| kind == "jnl"))
+            .count()
     }
 
     /// Cuts the power while `work` writes; no completion of it arrives.
@@ -232,9 +194,19 @@ impl ServerDisk {
         });
     }
 
-    /// Removes everything from the disk, while the power is off.
-    pub(crate) fn lose(&self) {
-        self.state.lock().disk = SimDisk::default();
+    /// A snapshot of the volume.
+    pub(crate) fn image(&self) -> Image {
+        let state = self.state.lock();
+        Image(
+            state.disk.crash(state.disk.operations(), Crash::Keep),
+            state.catalog.clone(),
+        )
+    }
+
+    /// Replaces the content, while the power is off.
+    pub(crate) fn replace(&self, image: Image) {
+        let mut state = self.state.lock();
+        Image(state.disk, state.catalog) = image;
         self.checks.votes.lock().lost(self.me);
     }
 
@@ -267,7 +239,7 @@ impl ServerDisk {
     }
 
     /// Notes that something waits to be written, and completes it after a while.
-    fn write(&self) {
+    pub(crate) fn write(&self) {
         let mut state = self.state.lock();
         state.waits = true;
         if state.store.is_some() && !std::mem::replace(&mut state.is_writing, true) {
@@ -306,104 +278,5 @@ impl ServerDisk {
                 done(outcome);
             }
         })
-    }
-}
-
-/// A member's log, with a disk behind it that takes its time.
-struct Written {
-    group: u64,
-    log: Arc<JournalLog>,
-    disk: ServerDisk,
-}
-
-impl fmt::Debug for Written {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Written")
-            .field("log", &self.log)
-            .finish_non_exhaustive()
-    }
-}
-
-impl LogStorage for Written {
-    fn extent(&self) -> Extent {
-        let extent = self.log.extent();
-        let apart = self.disk.state.lock().votes.get(&self.group).copied();
-        Extent {
-            vote: apart.or(extent.vote),
-            ..extent
-        }
-    }
-
-    fn failure(&self) -> Option<String> {
-        self.log.failure()
-    }
-
-    fn append(&self, entries: Vec<Record>, done: Done) {
-        let checks = &self.disk.checks;
-        if let Some(first) = entries.first() {
-            let before = self
-                .log
-                .extent()
-                .last
-                .filter(|last| last.index.next() == first.at.index);
-            let matches = checks.logs.lock().appended(self.group, before, &entries);
-            checks.hold(matches);
-        }
-        if has("append-unsynced") {
-            self.log.append(entries, Box::new(|_| ()));
-            self.disk.write();
-            return done(Ok(()));
-        }
-        self.log.append(entries, self.disk.heard(done));
-        self.disk.write();
-    }
-
-    fn vote(&self, vote: Vote, done: Done) {
-        let (key, checks) = ((self.group, self.disk.me), Arc::clone(&self.disk.checks));
-        let done: Done = Box::new(move |outcome| {
-            if outcome.is_ok() {
-                let told = checks.votes.lock().told(key, vote);
-                checks.hold(told);
-            }
-            done(outcome);
-        });
-        if has("vote-apart") {
-            self.disk.state.lock().votes.insert(self.group, vote);
-            return done(Ok(()));
-        }
-        if has("vote-unsynced") {
-            self.log.vote(vote, Box::new(|_| ()));
-            self.disk.write();
-            return done(Ok(()));
-        }
-        self.log.vote(vote, self.disk.heard(done));
-        self.disk.write();
-    }
-
-    fn doubts(&self) -> bool {
-        self.log.doubts()
-    }
-
-    fn trust(&self) {
-        self.log.trust();
-        self.disk.write();
-    }
-
-    fn cut(&self, from: LogIndex) {
-        self.log.cut(from);
-    }
-
-    fn purge(&self, upto: Position) {
-        self.log.purge(upto);
-        self.disk.write();
-    }
-
-    fn restart(&self, at: Position) {
-        self.log.restart(at);
-        self.disk.write();
-    }
-
-    fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>> {
-        self.log.read(range, max_bytes)
     }
 }

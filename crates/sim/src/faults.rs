@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use natterjack_cluster::{LocalReplica as _, Node as _};
 use natterjack_raft::member::ServerId;
 
+use crate::healing::{is_intact, is_placed};
+use crate::operator::Operator;
 use crate::pace::Pace;
-use crate::time::{chance, ms, now, pass, random};
-use crate::world::{SERVERS, World};
+use crate::streams::OWN_GROUP;
+use crate::time::{any, chance, ms, now, pass, random};
+use crate::world::World;
 
 /// Time after which a server that checks its messages has found all damage.
 const FOUND: Duration = ms(5_000);
@@ -37,7 +41,7 @@ enum Fault {
     Stall,
     Disturb,
     Clock,
-    Move,
+    MoveConsumer,
     HandOver,
     Damage,
     FailSync,
@@ -52,104 +56,102 @@ const ALL: [Fault; 12] = [
     Fault::Stall,
     Fault::Disturb,
     Fault::Clock,
-    Fault::Move,
+    Fault::MoveConsumer,
     Fault::HandOver,
     Fault::Damage,
     Fault::FailSync,
 ];
 
-fn any<T: Copy>(of: &[T]) -> T {
-    of[usize::try_from(random(of.len() as u64)).unwrap_or(0)]
-}
-
 /// Faults that last.
 #[derive(Debug, Default)]
-struct Wrong {
-    off: BTreeSet<ServerId>,
+pub(crate) struct Outages {
     /// A server that is off, and does not come back before this time.
     away: Option<(ServerId, Duration)>,
     /// Servers that write nothing any more before they are started again.
     sick: BTreeSet<ServerId>,
-    /// The server that has lost data. No other may lose any before it has recovered.
+    /// The server whose disk was damaged last, and when.
     damaged: Option<(ServerId, Duration)>,
 }
 
-/// Lets things fail for `time`.
-pub(crate) async fn fail(world: &World, time: Duration, pace: Pace) {
+impl Outages {
+    /// The server that may have damage which it has not found and repaired yet.
+    pub(crate) fn damaged(&mut self, world: &World) -> Option<ServerId> {
+        self.damaged
+            .take_if(|(id, since)| now() >= *since + FOUND && is_intact(world, *id));
+        self.damaged.map(|(id, _)| id)
+    }
+
+    /// Ends all faults.
+    pub(crate) async fn end(&mut self, world: &World) {
+        self.away = None;
+        *world.lull().lock() = std::ops::Range::default();
+        self.heal(world).await;
+    }
+
+    /// Ends all faults but the absence of a server that is to be away longer.
+    async fn heal(&mut self, world: &World) {
+        world.checks().note(format_args!("all is repaired"));
+        world.network().heal();
+        self.away.take_if(|(_, until)| now() >= *until);
+        for id in world.ids() {
+            world.disk(id).repair();
+            if self.sick.remove(&id) {
+                world.stop(id, false);
+            }
+            if self.away.is_none_or(|(away, _)| away != id) {
+                world.start(id).await;
+            }
+        }
+    }
+}
+
+/// Lets things fail, and `operator` act, for `time`.
+pub(crate) async fn fail(world: &World, operator: &mut Operator, time: Duration, pace: Pace) {
     let kinds: Vec<Fault> = ALL.into_iter().filter(|_| chance(50)).collect();
     let mut kinds = if kinds.is_empty() { ALL.to_vec() } else { kinds };
-    if has_absences() {
+    if has_absences() || chance(25) {
         kinds.push(Fault::Leave);
     }
     world.checks().note(format_args!("faults: {kinds:?}"));
-    let (mut wrong, end) = (Wrong::default(), now() + time);
-    while now() < end && !world.checks().is_broken() {
-        let wait = ms(100 + random(900));
+    let (mut outages, mut left) = (Outages::default(), time);
+    while !left.is_zero() && !world.checks().is_broken() {
+        // Changes of members take milliseconds, so some faults have to follow them closely.
+        let wait = ms(if chance(25) { random(30) } else { 100 + random(900) });
         *world.lull().lock() = pace.lull(wait);
         pass(wait).await;
-        if chance(35) {
-            heal(world, &mut wrong).await;
+        left = left.saturating_sub(wait);
+        if chance(operator.share()) {
+            operator.act(world, &mut outages).await;
+        } else if let Some(fault) = any(&kinds).filter(|_| chance(60)) {
+            begin(world, *fault, &mut outages).await;
         } else {
-            begin(world, any(&kinds), &mut wrong).await;
+            outages.heal(world).await;
         }
     }
-    wrong.away = None;
-    heal(world, &mut wrong).await;
+    outages.end(world).await;
 }
 
-/// Ends all faults but the absence of a server that is to be away longer.
-async fn heal(world: &World, wrong: &mut Wrong) {
-    world.checks().note(format_args!("all is repaired"));
-    world.network().heal();
-    for id in SERVERS {
-        world.disk(id).repair();
-    }
-    for id in std::mem::take(&mut wrong.sick) {
-        world.stop(id, false).await;
-        wrong.off.insert(id);
-    }
-    wrong.away = wrong.away.filter(|(_, until)| now() < *until);
-    for id in std::mem::take(&mut wrong.off) {
-        if wrong.away.is_some_and(|(away, _)| away == id) {
-            wrong.off.insert(id);
-        } else {
-            world.start(id).await;
-        }
-    }
-}
-
-async fn begin(world: &World, fault: Fault, wrong: &mut Wrong) {
-    let id = any(&SERVERS);
-    let other = 1 + id % SERVERS.len() as u64;
+async fn begin(world: &World, fault: Fault, outages: &mut Outages) {
+    let id = world.any_server();
     world.checks().note(format_args!("{fault:?} of {id}"));
     match fault {
-        Fault::PowerCut => {
-            world.stop(id, false).await;
-            wrong.off.insert(id);
-        }
-        Fault::Kill => {
-            world.stop(id, true).await;
-            wrong.off.insert(id);
-        }
+        Fault::PowerCut => world.stop(id, false),
+        Fault::Kill => world.stop(id, true),
         Fault::Leave => {
-            world.stop(id, chance(50)).await;
-            wrong.off.insert(id);
-            wrong.away = Some((id, now() + ms(3000 + random(3000))));
+            world.stop(id, chance(50));
+            outages.away = Some((id, now() + ms(3000 + random(3000))));
         }
         Fault::Blackout => {
-            for id in SERVERS {
-                world.stop(id, false).await;
-            }
-            for id in SERVERS {
+            world.ids().into_iter().for_each(|id| world.stop(id, false));
+            for id in world.ids() {
                 world.start(id).await;
             }
-            wrong.off.clear();
-            wrong.sick.clear();
         }
-        Fault::Isolate => world.network().isolate(id, SERVERS.into_iter()),
+        Fault::Isolate => world.network().isolate(id, world.ids().into_iter()),
         Fault::CutOneWay => {
-            let to = any(&SERVERS);
-            world.network().cut(id, if to == id { other } else { to });
+            if let Some(to) = any(world.ids().into_iter().filter(|other| *other != id)) {
+                world.network().cut(id, to);
+            }
         }
         Fault::Stall => world.disk(id).stall(ms(random(4000))),
         Fault::Disturb => world.network().disturb(random(30), 1 + random(400)),
@@ -158,57 +160,69 @@ async fn begin(world: &World, fault: Fault, wrong: &mut Wrong) {
             let drift = i64::try_from(random(100)).unwrap_or(0) - 50;
             world.set_clock(id, ahead * 1_000_000, drift * 1_000_000);
         }
-        Fault::Move => {
-            let spec = any(world.streams());
-            let mut servers = world.placed(spec.group).servers;
-            let (gone, new) = (servers.iter().copied().collect::<Vec<_>>(), id);
-            if !servers.contains(&new) {
-                servers.remove(&any(&gone));
-                servers.insert(new);
-                world
-                    .checks()
-                    .note(format_args!("group {} goes to {servers:?}", spec.group));
-                world.place(spec.group, servers);
-            }
-        }
-        Fault::HandOver => hand_over(world, id).await,
-        Fault::Damage => damage(world, id, wrong).await,
+
+        Fault::MoveConsumer => _ = move_consumer(world),
+        Fault::HandOver => _ = hand_over(world, id),
+        Fault::Damage => damage(world, id, outages),
         Fault::FailSync => {
             world.disk(id).fail_sync();
-            wrong.sick.insert(id);
+            outages.sick.insert(id);
         }
     }
 }
 
-async fn hand_over(world: &World, to: ServerId) {
-    let spec = any(world.streams());
-    let leader = world.lead(spec.group, |site, _| site.member.clone()).flatten();
-    if let Some(leader) = leader {
-        let handed = leader.transfer(to).await;
-        world
-            .checks()
-            .note(format_args!("group {} is handed to {to}: {handed:?}", spec.group));
+/// Hands the consumers of a stream to other servers.
+pub(crate) fn move_consumer(world: &World) -> Option<()> {
+    let spec = any(world.streams())?;
+    for (_, site) in world.sites(spec.id) {
+        site.with(|site, _| site.served(OWN_GROUP).map(|id| site.group.yield_group(id, 0)));
     }
+    world.lead(spec.id, |site, now| {
+        let id = site.group.consumers().lookup(&any(spec.consumers())?)?;
+        let to = any(site.driver.member().status().members.all())?;
+        site.group.hand_over(id, to, now, &mut site.out);
+        Some(())
+    })?
 }
 
-/// Damages one server's disk, unless another one is still recovering: a quorum must be whole.
-async fn damage(world: &World, id: ServerId, wrong: &mut Wrong) {
-    if let Some((before, since)) = wrong.damaged.filter(|(before, _)| *before != id)
-        && (now() < since + FOUND || !is_whole(world, before))
+/// Hands a stream or the meta group to server `to`.
+fn hand_over(world: &World, to: ServerId) -> Option<()> {
+    let (server, member) = if chance(20) {
+        world
+            .meta_leader()
+            .map(|server| (server.me(), server.meta.member()))?
+    } else {
+        let (id, site) = world
+            .sites(any(world.streams())?.id)
+            .into_iter()
+            .find(|(_, site)| site.is_leader())?;
+        (id, site.member()?)
+    };
+    world
+        .server(server)?
+        .links
+        .spawn(async move { drop(member.transfer(to).await) });
+    Some(())
+}
+
+/// Damages one server's disk, if all its data is on a quorum of other, intact servers.
+fn damage(world: &World, id: ServerId, outages: &mut Outages) {
+    let is_redundant = |spec| {
+        is_placed(world, spec)
+            && world
+                .assigned(spec)
+                .is_some_and(|assigned| assigned.members.len() >= 3)
+    };
+    let is_ready = |other: ServerId| other == id || world.server(other).is_none() || is_intact(world, other);
+    if outages.damaged(world).is_some_and(|other| other != id)
+        || !world.streams().iter().all(is_redundant)
+        || !world.ids().into_iter().all(is_ready)
+        || !world.only_on(id).is_empty()
+        || !crate::operator::may_lose_disk(world, id)
     {
         return;
     }
-    // Members that are moving have less than they are about to have.
-    let is_moving = |spec: &crate::streams::Spec| {
-        let members = world.lead(spec.group, |site, _| {
-            Some(site.member.as_ref()?.status().members.all())
-        });
-        members.flatten() != Some(world.placed(spec.group).servers)
-    };
-    if world.streams().iter().any(is_moving) {
-        return;
-    }
-    wrong.damaged = Some((id, now()));
+    outages.damaged = Some((id, now()));
     world.checks().digests.lock().damage(id);
     if chance(20) {
         world
@@ -216,28 +230,7 @@ async fn damage(world: &World, id: ServerId, wrong: &mut Wrong) {
             .note(format_args!("{id} reads what was there before"));
         return world.disk(id).read_stale();
     }
-    world.stop(id, false).await;
-    wrong.off.insert(id);
-    if chance(20) {
-        world.disk(id).lose();
-        world.checks().note(format_args!("{id} has lost everything"));
-    } else {
-        let damage = world.disk(id).damage();
-        world.checks().note(format_args!("{id}: {damage}"));
-    }
-}
-
-/// Whether the server has all data that the others count on.
-pub(crate) fn is_whole(world: &World, id: ServerId) -> bool {
-    let is_whole = |group| {
-        let state = world.with(id, group, |site, _| {
-            let status = site.member.as_ref()?.status();
-            let lost = site.group.store().state().lost_msgs;
-            Some(!status.doubts && status.lacks.is_none() && site.copied.is_none() && lost == 0)
-        });
-        state
-            .flatten()
-            .unwrap_or_else(|| !world.disk(id).replicas().contains(&group))
-    };
-    world.is_on(id) && world.streams().iter().all(|spec| is_whole(spec.group))
+    world.stop(id, false);
+    let damage = world.disk(id).damage();
+    world.checks().note(format_args!("{id}: {damage}"));
 }

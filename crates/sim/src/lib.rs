@@ -1,17 +1,19 @@
-//! Clusters of replicas in one process and in virtual time. The code of replicas, members, streams and stores is what ships; disks, network,
-//! clocks and clients are simulated, and fail by seed. The same seed gives the same run.
+//! Clusters in one process and in virtual time. The control plane, raft members, streams and stores are the code that ships; disks,
+//! network, clocks, clients and the operator are simulated by seed. The same seed gives the same run.
 #![forbid(unsafe_code)]
 
 mod checks;
 mod clients;
 mod disk;
 mod faults;
+mod healing;
+mod logs;
 pub mod mutants;
 mod network;
+mod operator;
 mod pace;
-mod reconciler;
 mod run;
-mod site;
+mod server;
 mod streams;
 mod time;
 mod world;

@@ -11,6 +11,9 @@ use natterjack_sim::mutants::{self, MUTANTS, Mutant};
 use natterjack_sim::{Pace, Report, allow_absences, catch_panics, run_at};
 use parking_lot::Mutex;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Clusters in virtual time, with faults by seed
 #[derive(Debug, Parser)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
@@ -57,6 +60,9 @@ impl Arguments {
 /// Seeds that are run when nobody says how many.
 const SEEDS: u64 = 200;
 
+/// Seeds in which a stream was forfeited.
+static FORFEITED: AtomicU64 = AtomicU64::new(0);
+
 fn say(text: std::fmt::Arguments<'_>) {
     let _nobody_reads = writeln!(io::stdout().lock(), "{text}");
 }
@@ -78,6 +84,7 @@ fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: boo
                 break;
             }
             let report = arguments.run(arguments.from + n, false);
+            FORFEITED.fetch_add(u64::from(report.forfeited > 0), Ordering::Relaxed);
             done.fetch_add(1, Ordering::Relaxed);
             if let Some(broken) = &report.broken {
                 if !is_quiet {
@@ -166,6 +173,10 @@ fn main() -> ExitCode {
         one(&arguments, seed)
     } else {
         let (ran, failed) = run_all(&arguments, None, false);
+        say(format_args!(
+            "seeds with a forfeited stream: {}",
+            FORFEITED.load(Ordering::Relaxed)
+        ));
         say(format_args!(
             "seeds from {}: {} passed, {} failed in {:.1} s",
             arguments.from,

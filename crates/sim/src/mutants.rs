@@ -95,6 +95,106 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     noticed("acks-ignored", 50, "followers do not apply acknowledgements"),
     noticed("duplicates-stored", 50, "a leader does not look for message ids"),
+    noticed(
+        "cluster-id-ignored",
+        300,
+        "servers of different bootstraps take each other's entries",
+    ),
+    noticed(
+        "origin-forgotten",
+        300,
+        "only a stream's assigned servers are asked for a copy, as after the removal of a move's target",
+    ),
+    noticed(
+        "never-refilled",
+        50,
+        "a stream with too few replicas gets none on a later server",
+    ),
+    noticed(
+        "every-import-seeds",
+        100,
+        "each imported copy of a stream begins its group",
+    ),
+    noticed(
+        "first-import-wins",
+        100,
+        "the first imported copy of a stream is taken, however short",
+    ),
+    noticed(
+        "absent-awaited",
+        300,
+        "the log is kept for an absent member without a limit",
+    ),
+    noticed(
+        "plain-servers-awaited",
+        100,
+        "the bootstrap waits for servers without JetStream",
+    ),
+    noticed(
+        "five-voters",
+        50,
+        "only the five servers with the lowest ids vote in the meta group",
+    ),
+    noticed(
+        "never-promoted",
+        100,
+        "a stream whose lost servers were removed stays without a quorum",
+    ),
+    noticed(
+        "dropped-early",
+        100,
+        "a replica is deleted as soon as it is no longer assigned",
+    ),
+    noticed(
+        "unknown-deleted",
+        300,
+        "a returning server deletes its copy of a stream that was started again",
+    ),
+    noticed(
+        "empty-trusted",
+        300,
+        "a server with a new disk takes its empty replicas for new ones",
+    ),
+    noticed(
+        "epochs-mixed",
+        300,
+        "a copy that was given up joins the promoted one",
+    ),
+    noticed(
+        "removed-uninformed",
+        300,
+        "a removed server does not learn where its streams go",
+    ),
+    noticed(
+        "placement-unreplicated",
+        50,
+        "followers of the meta group do not apply moves",
+    ),
+    noticed(
+        "meta-snapshot-ignored",
+        100,
+        "a server keeps its meta state when it installs a snapshot",
+    ),
+    noticed(
+        "report-unawaited",
+        100,
+        "a follower confirms acknowledgements before its report is logged",
+    ),
+    noticed(
+        "former-server-confirms",
+        300,
+        "a follower confirms acknowledgements of a consumer that was taken from it",
+    ),
+    noticed(
+        "group-changes-ignored",
+        100,
+        "followers in a consumer's own group do not apply acknowledgements",
+    ),
+    noticed(
+        "group-unsealed",
+        300,
+        "a consumer's own group ends without handing its last acknowledgements over",
+    ),
     // None of the first dozen seeds shows these mistakes, nor for some of them the first 60. Tests of `natterjack-raft` cover
     // `vote-apart`, `doubts-ignored` and `raft-purges`.
     unnoticed(

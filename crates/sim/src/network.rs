@@ -1,16 +1,13 @@
 //! The network between servers: messages take their time, overtake each other, are lost, or do not pass in one direction.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::io;
 use std::time::Duration;
 
-use bytes::Bytes;
-use natterjack_raft::member::{ServerId, Transport, Way};
+use natterjack_raft::member::ServerId;
 use parking_lot::Mutex;
 
 use crate::time::{chance, ms, pass, random, us};
-use crate::world::World;
 
 /// A transport gives an answer up after this long.
 const LOST: Duration = ms(300);
@@ -80,33 +77,5 @@ impl Network {
             return Err(io::ErrorKind::TimedOut.into());
         }
         Ok(())
-    }
-}
-
-/// The way from one server's member of a group to the others.
-#[derive(Clone)]
-pub(crate) struct Wire {
-    pub(crate) from: ServerId,
-    pub(crate) group: u64,
-    pub(crate) world: World,
-}
-
-impl fmt::Debug for Wire {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wire")
-            .field("from", &self.from)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Transport for Wire {
-    async fn call(&self, to: ServerId, request: Bytes, _way: Way) -> io::Result<Bytes> {
-        let network = self.world.network();
-        network.cross(self.from, to).await?;
-        let member = self.world.member(to, self.group);
-        let member = member.ok_or(io::ErrorKind::ConnectionRefused)?;
-        let answer = member.answer(request).await?;
-        network.cross(to, self.from).await?;
-        Ok(answer)
     }
 }

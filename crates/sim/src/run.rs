@@ -11,17 +11,20 @@ use parking_lot::Mutex;
 
 use crate::checks::Checks;
 use crate::clients::{cleaner, create, publisher, subscriber};
-use crate::faults::{fail, is_whole};
+use crate::faults::{fail, move_consumer};
+use crate::healing::{demand, heal, is_settled};
+use crate::logs;
+use crate::operator::{Operator, clean_up, create_stream, rebuild_clusters};
 use crate::pace::Pace;
 use crate::streams::{Kind, Spec};
-use crate::time::{chance, ms, now, random, spawn};
-use crate::world::{SERVERS, World};
+use crate::time::{any, chance, ms, pass, spawn};
+use crate::world::World;
 
 /// Things fail for so long.
 const FAULTS: Duration = ms(9_000);
-/// After that the cluster heals within this time.
-const HEALED: Duration = ms(60_000);
-/// Publishers of each stream.
+/// Files that a journal may have, however long a member is absent. The store aims at two.
+const JOURNAL_FILES_MAX: usize = 1000;
+/// Publishers of each stream. Beside a busy operator one is enough, and the run takes half the time.
 const PUBLISHERS: u64 = 3;
 
 /// Outcome of a run.
@@ -41,6 +44,8 @@ pub struct Report {
     pub committed: usize,
     /// Leaders elected.
     pub leaders: usize,
+    /// Streams of which the operator destroyed or gave up every complete copy.
+    pub forfeited: usize,
     /// The run step by step, if it was asked for.
     pub trace: Vec<String>,
 }
@@ -72,16 +77,19 @@ pub fn run(seed: u64, keeps_trace: bool) -> Report {
 #[must_use]
 pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     let checks = Arc::new(Checks::new(keeps_trace));
+    let _logs = keeps_trace.then(|| logs::capture(&checks));
     let _earlier = take_panic();
     let mut runtime = SimRuntime::with_seed(seed);
-    let run = panic::AssertUnwindSafe(|| runtime.block_on(everything(Arc::clone(&checks), pace)));
+    let run = panic::AssertUnwindSafe(|| {
+        runtime.block_on(everything(Arc::clone(&checks), pace, !seed.is_multiple_of(4)))
+    });
     let ended = panic::catch_unwind(run);
     let panicked = take_panic();
     drop(runtime);
     let _while_ending = take_panic();
-    let broken = checks
-        .broken()
-        .or_else(|| panicked.map(|text| format!("panicked: {text}")));
+    let broken = panicked
+        .map(|text| format!("panicked: {text}"))
+        .or_else(|| checks.broken());
     let broken = broken.or_else(|| ended.is_err().then(|| "the run ended early".to_owned()));
     Report {
         seed,
@@ -91,191 +99,91 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
         acknowledged: checks.deliveries.lock().count(),
         committed: checks.logs.lock().count(),
         leaders: checks.leaders.lock().count(),
+        forfeited: checks.copies.lock().forfeited.len(),
         trace: checks.take_lines(),
     }
 }
 
-fn choose() -> Vec<Spec> {
+fn choose_streams(is_operated: bool) -> Vec<Spec> {
     let kinds = [Kind::Plain, Kind::Limited, Kind::WorkQueue, Kind::Interest];
-    let chosen = kinds.into_iter().filter(|_| chance(40));
-    let mut specs: Vec<Spec> = (1..)
-        .zip(chosen)
-        .map(|(group, kind)| Spec { group, kind })
-        .collect();
-    if specs.is_empty() {
-        let kind = kinds[usize::try_from(random(4)).unwrap_or(0)];
-        specs.push(Spec { group: 1, kind });
+    let mut chosen: Vec<Kind> = kinds.into_iter().filter(|_| chance(35)).collect();
+    if chosen.is_empty() {
+        chosen.extend(any(kinds));
     }
-    specs
+    let spec = |(id, kind)| Spec {
+        id,
+        kind,
+        replicas: any([1, 1, 2, 3, 3, 3, 5]).filter(|_| is_operated).unwrap_or(3),
+        is_imported: is_operated && kind == Kind::Plain && chance(40),
+    };
+    (1..).zip(chosen).map(spec).collect()
 }
 
-async fn everything(checks: Arc<Checks>, pace: Pace) {
-    let world = World::new(choose(), &checks);
-    live(&world, pace).await;
+async fn everything(checks: Arc<Checks>, pace: Pace, is_operated: bool) {
+    let world = World::new(choose_streams(is_operated), &checks);
+    let operator = if is_operated {
+        Operator::busy(&world)
+    } else {
+        Operator::calm(&world)
+    };
+    live(&world, operator, if is_operated { 1 } else { PUBLISHERS }, pace).await;
     world.end();
 }
 
-async fn live(world: &World, pace: Pace) {
-    let checks = world.checks();
-    for spec in world.streams() {
-        checks.note(format_args!("group {}: {:?}", spec.group, spec.kind));
-        let limit = (spec.kind == Kind::Limited).then_some(crate::streams::LIMIT);
-        checks.messages.lock().limit(spec.group, limit);
+async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace) -> Option<()> {
+    operator.start(world).await;
+    demand(world, || is_settled(world)).await?;
+    for spec in world.streams().iter().filter(|spec| !spec.is_imported) {
+        create_stream(world, spec).await;
+        let are_created = || spec.consumers().iter().all(|name| create(world, spec, name));
+        demand(world, || {
+            are_created()
+                .then_some(())
+                .ok_or_else(|| "a new stream does not serve".into())
+        })
+        .await?;
     }
-    for id in SERVERS {
-        world.start(id).await;
-    }
-    let (is_published, is_over) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let asks = |flag: &Arc<AtomicBool>| {
-        let flag = Arc::clone(flag);
+    let is_published = Arc::new(AtomicBool::new(false));
+    let is_over = || {
+        let flag = Arc::clone(&is_published);
         move || flag.load(Ordering::Relaxed)
     };
     for spec in world.streams() {
+        world.checks().note(format_args!("{spec:?}"));
+        let limit = (spec.kind == Kind::Limited).then_some(crate::streams::LIMIT);
+        world.checks().messages.lock().limit(spec.id, limit);
         for (number, name) in (0..).zip(spec.consumers()) {
-            create(world, spec, &name).await;
-            spawn(subscriber(world.clone(), *spec, name, number, asks(&is_over)));
+            spawn(subscriber(world.clone(), *spec, name, number));
         }
-        for number in 0..PUBLISHERS {
-            spawn(publisher(world.clone(), *spec, number, asks(&is_published)));
+        for number in 0..publishers {
+            spawn(publisher(world.clone(), *spec, number, is_over()));
         }
         if matches!(spec.kind, Kind::Limited | Kind::Plain) {
-            spawn(cleaner(world.clone(), *spec, asks(&is_published)));
+            spawn(cleaner(world.clone(), *spec, is_over()));
         }
     }
-    fail(world, FAULTS, pace).await;
-    heal(world, &is_published).await;
-    is_over.store(true, Ordering::Relaxed);
+    if chance(40) {
+        move_consumer(world);
+    }
+    spawn(watch_journals(world.clone()));
+    fail(world, &mut operator, FAULTS, pace).await;
+    clean_up(world).await;
+    operator.import(world).await;
+    spawn(rebuild_clusters(world.clone()));
+    heal(world, &is_published).await
 }
 
-/// Waits until the cluster has healed and shows it: everything goes on, replicas agree, consumers get the rest.
-async fn heal(world: &World, is_published: &AtomicBool) {
-    let checks = world.checks();
-    if checks.is_broken() {
-        return;
-    }
-    let begin = now();
-    let before: Vec<_> = world
-        .streams()
-        .iter()
-        .map(|spec| checks.messages.lock().last(spec.group))
-        .collect();
-    let go_on = || {
-        let all = world.streams().iter().zip(&before);
-        let messages = checks.messages.lock();
-        let mut rest = all.filter(|(spec, before)| messages.last(spec.group) < *before + 20);
-        rest.next().is_none()
-    };
-    if !world.until(HEALED, go_on).await {
-        return demand(world, "publishers do not go on");
-    }
-    checks.note(format_args!("publishers go on after {:?}", now() - begin));
-    is_published.store(true, Ordering::Relaxed);
-    if !world.until(HEALED, || is_healed(world)).await {
-        return demand(world, "replicas do not agree");
-    }
-    if !world.until(HEALED, || is_drained(world)).await {
-        return demand(world, "consumers do not get everything");
-    }
-    if !world.until(HEALED, || is_healed(world)).await {
-        return demand(world, "replicas do not agree in the end");
-    }
-    checks.note(format_args!("healed after {:?}", now() - begin));
-    compare(world);
-}
-
-/// Ends the run with an error: the cluster did not come to `what` in time.
-fn demand(world: &World, what: &str) {
-    let mut found = String::new();
-    for spec in world.streams() {
-        let placed = world.placed(spec.group).servers;
-        found.push_str(&format!("\n  group {} on {placed:?}", spec.group));
-        for id in SERVERS {
-            let state = world.with(id, spec.group, |site, _| {
-                let status = site.member.as_ref().map(|member| member.status());
-                let state = site.group.store().state();
-                format!(
-                    "\n    {id}: applied {}, messages {} to {}, {} lost, copied {:?}, {status:?}",
-                    site.group.applied(),
-                    state.first_seq,
-                    state.last_seq,
-                    state.lost_msgs,
-                    site.copied,
-                )
-            });
-            found.push_str(&state.unwrap_or_default());
-        }
-    }
-    world.checks().hold(Err(format!(
-        "{what} within {HEALED:?} after all was repaired{found}"
-    )));
-}
-
-/// Whether all replicas are where they should be, whole, and the same.
-fn is_healed(world: &World) -> bool {
-    let is_same = |spec: &Spec| {
-        let placed = world.placed(spec.group).servers;
-        let states = SERVERS.map(|id| {
-            let state = world.with(id, spec.group, |site, _| {
-                (site.group.applied(), site.group.digest())
-            });
-            (id, state)
-        });
-        let mut there = states.iter().filter_map(|(id, state)| Some((id, (*state)?)));
-        let Some((_, first)) = there.next() else {
-            return false;
-        };
-        let are_placed = states
-            .iter()
-            .all(|(id, state)| placed.contains(id) == state.is_some());
-        are_placed && there.all(|(_, state)| state == first)
-    };
-    SERVERS.into_iter().all(|id| is_whole(world, id)) && world.streams().iter().all(is_same)
-}
-
-/// Whether no consumer has anything left.
-fn is_drained(world: &World) -> bool {
-    world.streams().iter().all(|spec| {
-        let is_done = world.lead(spec.group, |site, now| {
-            let consumers = spec.consumers();
-            consumers.iter().all(|name| {
-                let id = site.group.consumers().lookup(name);
-                let info = id.and_then(|id| site.group.consumer_info(id, now));
-                info.is_some_and(|info| info.num_pending == 0 && info.num_ack_pending == 0)
-            })
-        });
-        is_done == Some(true)
-    })
-}
-
-/// Compares replicas with the answers that clients got.
-fn compare(world: &World) {
-    let checks = world.checks();
-    for spec in world.streams() {
-        let consumers = spec.consumers();
-        let takes = matches!(spec.kind, Kind::WorkQueue | Kind::Interest);
-        let mut last_seq = 0;
-        for id in world.placed(spec.group).servers {
-            let Some(content) = world.with(id, spec.group, |site, _| site.content()) else {
-                continue;
-            };
-            last_seq = content.last_seq;
-            let deliveries = checks.deliveries.lock();
-            let is_used = |seq| takes && deliveries.is_used(spec.group, &consumers, seq);
-            let held = checks.messages.lock().compare(spec.group, &content, is_used);
-            checks.hold(held);
-        }
-        let messages = checks.messages.lock();
-        let all = messages.all(spec.group);
-        let due: Vec<u64> = all
-            .filter(|seq| !messages.may_be_removed(spec.group, *seq, last_seq))
-            .collect();
-        drop(messages);
-        for name in consumers {
-            let held = checks
-                .deliveries
-                .lock()
-                .is_drained(spec.group, &name, due.iter().copied());
-            checks.hold(held);
+async fn watch_journals(world: World) {
+    loop {
+        pass(ms(1_000)).await;
+        if let Some(id) = world
+            .ids()
+            .into_iter()
+            .find(|id| world.disk(*id).journal_files() > JOURNAL_FILES_MAX)
+        {
+            world.checks().hold(Err(format!(
+                "the journal of {id} has more than {JOURNAL_FILES_MAX} files"
+            )));
         }
     }
 }

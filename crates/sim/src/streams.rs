@@ -20,24 +20,32 @@ pub(crate) enum Kind {
     Interest,
 }
 
+/// Account of all streams.
+pub(crate) const ACCOUNT: &str = "$G";
+/// The consumer with two replicas, which has a group of its own while its stream has more.
+pub(crate) const OWN_GROUP: &str = "own";
 /// The limited stream keeps so many messages.
 pub(crate) const LIMIT: u64 = 150;
 
 /// One stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spec {
-    /// Number of its group on all servers.
-    pub(crate) group: u64,
+    /// Number in its name and subjects.
+    pub(crate) id: u64,
     pub(crate) kind: Kind,
+    /// Replicas at its creation.
+    pub(crate) replicas: i64,
+    /// Whether it comes from the stores of some servers, at any moment of the run.
+    pub(crate) is_imported: bool,
 }
 
 impl Spec {
     pub(crate) fn name(&self) -> String {
-        format!("S{}", self.group)
+        format!("S{}", self.id)
     }
 
     pub(crate) fn config(&self) -> StreamConfig {
-        let environment = Environment::new("$G");
+        let environment = Environment::new(ACCOUNT);
         let context = Context {
             environment: &environment,
             streams: &Alone,
@@ -45,7 +53,7 @@ impl Spec {
         };
         let mut config = StreamConfig {
             name: self.name(),
-            subjects: vec![format!("s{}.>", self.group)],
+            subjects: vec![format!("s{}.>", self.id)],
             ..StreamConfig::default()
         };
         match self.kind {
@@ -58,23 +66,21 @@ impl Spec {
             config: config.clone(),
             pedantic: false,
         };
-        match check_create(&self.name(), &request, &context) {
+        let checked = match check_create(&self.name(), &request, &context) {
             Ok(Create::New(checked)) => checked,
             Ok(Create::Existing) | Err(_) => config,
-        }
-    }
-
-    pub(crate) fn names(&self) -> Names {
-        Names {
-            stream: self.name(),
-            ..Names::default()
+        };
+        StreamConfig {
+            num_replicas: self.replicas,
+            ..checked
         }
     }
 
     /// Names of its consumers.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let names: &[&str] = match self.kind {
-            Kind::Plain | Kind::Limited | Kind::WorkQueue => &["c"],
+            Kind::Plain => &["c", OWN_GROUP],
+            Kind::Limited | Kind::WorkQueue => &["c"],
             Kind::Interest => &["c", "d"],
         };
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -90,7 +96,20 @@ pub(crate) fn consumer(name: &str) -> ConsumerConfig {
         ack_wait: Nanos(1_000_000_000),
         max_deliver: -1,
         max_ack_pending: 1000,
+        num_replicas: if name == OWN_GROUP { 2 } else { 0 },
         max_waiting: 512,
         ..ConsumerConfig::default()
+    }
+}
+
+/// The [`Spec::id`] of a stream.
+pub(crate) fn id_of(config: &StreamConfig) -> u64 {
+    config.name[1..].parse().unwrap_or(0)
+}
+
+pub(crate) fn names(config: &StreamConfig) -> Names {
+    Names {
+        stream: config.name.clone(),
+        ..Names::default()
     }
 }

@@ -43,3 +43,10 @@ pub(crate) fn spawn<T: Future<Output = ()> + Send + 'static>(task: T) {
 pub(crate) async fn within<T: Send>(time: Duration, task: impl Future<Output = T> + Send) -> Option<T> {
     SimRuntime::timeout(time, task).await.ok()
 }
+
+/// One of `items`, if there is any.
+pub(crate) fn any<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
+    let items = Vec::from_iter(items);
+    let at = usize::try_from(random(items.len().max(1) as u64)).ok()?;
+    items.into_iter().nth(at)
+}

@@ -1,37 +1,23 @@
-//! Servers with their disks, clocks and the network between them. A server that loses power comes back with what its disk kept.
+//! Machines with their disks and clocks, and the network between them. A server that loses power comes back with what its disk kept.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use natterjack_cluster::Node as _;
 use natterjack_jetstream::Now;
-use natterjack_raft::Member;
-use natterjack_raft::member::{Elections, Heard, Mark, Members, ServerId, Start};
-use openraft_rt_sim::SimRuntime;
+use natterjack_jetstream::meta::Assigned;
+use natterjack_raft::member::{ServerId, server_id};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use crate::checks::Checks;
 use crate::disk::ServerDisk;
-use crate::network::{Network, Wire};
-use crate::reconciler::reconcile;
-use crate::site::{Letter, Site};
-use crate::streams::Spec;
-use crate::time::{ms, now, pass, random, spawn};
-
-/// All servers; a stream has replicas on three of them.
-pub(crate) const SERVERS: [ServerId; 5] = [1, 2, 3, 4, 5];
-
-/// A server that has power.
-#[derive(Debug, Default)]
-struct Server {
-    /// Counts its starts.
-    incarnation: u64,
-    sites: BTreeMap<u64, Arc<Mutex<Site>>>,
-}
+use crate::network::Network;
+use crate::server::{Handle, Letter, Server, Site};
+use crate::streams::{ACCOUNT, Spec};
+use crate::time::{any, ms, now, pass, random, spawn};
 
 /// Wall clock of a server.
 #[derive(Debug, Clone, Copy, Default)]
@@ -42,12 +28,15 @@ struct Clock {
     drift: i64,
 }
 
-/// Placement of a stream, as the list of streams has it.
-#[derive(Debug, Clone)]
-pub(crate) struct Placed {
-    pub(crate) servers: BTreeSet<ServerId>,
-    /// Makes the group; nobody once it was placed otherwise.
-    pub(crate) maker: Option<ServerId>,
+/// A server with JetStream, running or not.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Machine {
+    pub(crate) cluster: &'static str,
+    /// Whether it is gone for good, with its disk.
+    pub(crate) is_destroyed: bool,
+    /// Whether the operator has ever asked for its removal.
+    pub(crate) was_removed: bool,
+    pub(crate) was_evacuated: bool,
 }
 
 struct Client {
@@ -55,15 +44,18 @@ struct Client {
     inbox: UnboundedSender<Letter>,
 }
 
+#[derive(Default)]
 struct Shared {
     checks: Arc<Checks>,
     network: Network,
-    disks: BTreeMap<ServerId, ServerDisk>,
-    servers: Mutex<BTreeMap<ServerId, Server>>,
-    incarnations: Mutex<BTreeMap<ServerId, u64>>,
+    machines: Mutex<BTreeMap<ServerId, (Machine, ServerDisk)>>,
+    /// The cluster of each server without JetStream.
+    plain: Mutex<Vec<&'static str>>,
+    servers: Mutex<BTreeMap<ServerId, Arc<Server>>>,
     clocks: Mutex<BTreeMap<ServerId, Clock>>,
     streams: Vec<Spec>,
-    placed: Mutex<BTreeMap<u64, Placed>>,
+    /// The last assignment in the trace.
+    traced: Mutex<u64>,
     clients: Mutex<BTreeMap<String, Client>>,
     /// The time in which publishers are slow.
     lull: Mutex<Range<Duration>>,
@@ -73,35 +65,12 @@ struct Shared {
 #[derive(Clone)]
 pub(crate) struct World(Arc<Shared>);
 
-impl fmt::Debug for World {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("World").finish_non_exhaustive()
-    }
-}
-
 impl World {
-    /// Servers that are off, and streams that three of them are to have.
     pub(crate) fn new(streams: Vec<Spec>, checks: &Arc<Checks>) -> Self {
-        let disks = SERVERS.map(|id| (id, ServerDisk::new(id, checks)));
-        let placed = streams.iter().map(|spec| {
-            let first = usize::try_from(random(SERVERS.len() as u64)).unwrap_or(0);
-            let servers: Vec<_> = SERVERS.iter().cycle().skip(first).take(3).copied().collect();
-            let maker = servers.first().copied();
-            let servers = servers.into_iter().collect();
-            (spec.group, Placed { servers, maker })
-        });
-        let placed = Mutex::new(placed.collect());
         Self(Arc::new(Shared {
             checks: Arc::clone(checks),
-            network: Network::default(),
-            disks: disks.into(),
-            servers: Mutex::default(),
-            incarnations: Mutex::default(),
-            clocks: Mutex::default(),
             streams,
-            placed,
-            clients: Mutex::default(),
-            lull: Mutex::default(),
+            ..Shared::default()
         }))
     }
 
@@ -113,10 +82,6 @@ impl World {
         &self.0.network
     }
 
-    pub(crate) fn disk(&self, id: ServerId) -> &ServerDisk {
-        &self.0.disks[&id]
-    }
-
     pub(crate) fn streams(&self) -> &[Spec] {
         &self.0.streams
     }
@@ -125,15 +90,206 @@ impl World {
         &self.0.lull
     }
 
-    /// Servers that are to have the stream of `group`.
-    pub(crate) fn placed(&self, group: u64) -> Placed {
-        self.0.placed.lock()[&group].clone()
+    /// Adds a machine with a random name and an empty disk. Only the order of ids matters, so they are cut to be readable.
+    pub(crate) fn add(&self, cluster: &'static str) -> ServerId {
+        let mut machines = self.0.machines.lock();
+        let mut ids = std::iter::repeat_with(|| 10 + server_id(&format!("n{}", random(u64::MAX))) % 89);
+        let id = ids.find(|id| !machines.contains_key(id)).unwrap_or_default();
+        let machine = Machine {
+            cluster,
+            is_destroyed: false,
+            was_removed: false,
+            was_evacuated: false,
+        };
+        machines.insert(id, (machine, ServerDisk::new(id, self.checks())));
+        self.checks()
+            .note(format_args!("{id} is added to cluster {cluster}"));
+        id
     }
 
-    /// Has other servers keep the stream from now on.
-    pub(crate) fn place(&self, group: u64, servers: BTreeSet<ServerId>) {
-        let placed = Placed { servers, maker: None };
-        self.0.placed.lock().insert(group, placed);
+    /// Adds a server without JetStream, which routes and gateways name too.
+    pub(crate) fn add_plain(&self, cluster: &'static str) {
+        self.0.plain.lock().push(cluster);
+    }
+
+    pub(crate) fn machine(&self, id: ServerId) -> Machine {
+        self.0.machines.lock()[&id].0
+    }
+
+    pub(crate) fn mark(&self, id: ServerId, mark: impl FnOnce(&mut Machine)) {
+        self.0
+            .machines
+            .lock()
+            .entry(id)
+            .and_modify(|(machine, _)| mark(machine));
+    }
+
+    pub(crate) fn disk(&self, id: ServerId) -> ServerDisk {
+        self.0.machines.lock()[&id].1.clone()
+    }
+
+    pub(crate) fn all_ids(&self) -> Vec<ServerId> {
+        self.0.machines.lock().keys().copied().collect()
+    }
+
+    /// Machines that are not destroyed.
+    pub(crate) fn ids(&self) -> Vec<ServerId> {
+        let machines = self.0.machines.lock();
+        machines
+            .iter()
+            .filter(|(_, (machine, _))| !machine.is_destroyed)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    pub(crate) fn any_server(&self) -> ServerId {
+        any(self.ids()).unwrap_or_default()
+    }
+
+    pub(crate) fn clusters(&self) -> BTreeSet<String> {
+        let with_jetstream = self.ids().into_iter().map(|id| self.machine(id).cluster);
+        with_jetstream
+            .chain(self.0.plain.lock().clone())
+            .map(String::from)
+            .collect()
+    }
+
+    /// The other servers in the cluster of `id`, and those of them without JetStream.
+    pub(crate) fn routed(&self, id: ServerId) -> (usize, usize) {
+        let cluster = self.machine(id).cluster;
+        let plain = self
+            .0
+            .plain
+            .lock()
+            .iter()
+            .filter(|other| **other == cluster)
+            .count();
+        (
+            plain
+                + self
+                    .ids()
+                    .into_iter()
+                    .filter(|other| *other != id && self.machine(*other).cluster == cluster)
+                    .count(),
+            plain,
+        )
+    }
+
+    pub(crate) fn server(&self, id: ServerId) -> Option<Arc<Server>> {
+        self.0.servers.lock().get(&id).cloned()
+    }
+
+    /// The running servers.
+    pub(crate) fn servers(&self) -> Vec<Arc<Server>> {
+        self.0.servers.lock().values().cloned().collect()
+    }
+
+    /// A server that takes itself for the meta leader.
+    pub(crate) fn meta_leader(&self) -> Option<Arc<Server>> {
+        self.servers().into_iter().find(|server| server.meta.leads())
+    }
+
+    /// The assignment of a stream at the meta leader.
+    pub(crate) fn assigned(&self, spec: &Spec) -> Option<Arc<Assigned>> {
+        self.meta_leader()?
+            .meta
+            .read(|registry| registry.stream(ACCOUNT, &spec.name()).cloned())
+    }
+
+    pub(crate) fn note_assignment(&self, assigned: &Assigned) {
+        let Assigned {
+            group,
+            placed,
+            members,
+            config,
+            ..
+        } = assigned;
+        let mut traced = self.0.traced.lock();
+        if *placed > *traced {
+            *traced = *placed;
+            self.checks().note(format_args!(
+                "entry {placed} assigns {} as group {group} to {members:?}",
+                config.name
+            ));
+        }
+    }
+
+    /// The open replicas of a stream.
+    pub(crate) fn sites(&self, stream: u64) -> Vec<(ServerId, Handle)> {
+        let servers = self.0.servers.lock();
+        servers
+            .iter()
+            .filter_map(|(id, server)| Some((*id, server.site(stream)?)))
+            .collect()
+    }
+
+    /// Runs `work` on the replica that leads a stream, if there is one.
+    pub(crate) fn lead<T>(&self, stream: u64, work: impl FnOnce(&mut Site, Now) -> T) -> Option<T> {
+        let leaders = self
+            .sites(stream)
+            .into_iter()
+            .filter_map(|(_, site)| Some((site.with(|site, _| site.term())?, site)));
+        Some(leaders.max_by_key(|(term, _)| *term)?.1.with(work))
+    }
+
+    /// Offers a client's message to every replica that its server `home` reaches. `take` returns `None` where nobody subscribes.
+    pub(crate) fn tell<T>(
+        &self,
+        home: ServerId,
+        stream: u64,
+        mut take: impl FnMut(&mut Site, Now) -> Option<T>,
+    ) {
+        for (id, site) in self.server(home).map(|_| self.sites(stream)).unwrap_or_default() {
+            if self.network().passes(home, id) {
+                site.with(|site, now| take(site, now).map(|_| site.round(now)));
+            }
+        }
+    }
+
+    pub(crate) async fn start(&self, id: ServerId) {
+        if self.server(id).is_some() {
+            return;
+        }
+        self.checks().note(format_args!("{id} starts"));
+        match Server::start(id, self).await {
+            Ok(server) => drop(self.0.servers.lock().insert(id, server)),
+            Err(error) => {
+                self.checks().note(format_args!("{id} cannot start: {error}"));
+                self.disk(id).kill();
+            }
+        }
+    }
+
+    /// Ends a server, by a power cut or, with `is_killed`, by a signal.
+    pub(crate) fn stop(&self, id: ServerId, is_killed: bool) {
+        let Some(server) = self.0.servers.lock().remove(&id) else {
+            return;
+        };
+        self.checks().note(format_args!(
+            "{id} {}",
+            if is_killed { "is killed" } else { "loses power" }
+        ));
+        if is_killed {
+            self.disk(id).kill();
+        } else {
+            self.disk(id).power_cut(|| {
+                server
+                    .replicas()
+                    .iter()
+                    .for_each(|(_, site)| site.with(Site::write_last))
+            });
+        }
+        for member in server.end() {
+            spawn(async move { member.stop().await });
+        }
+    }
+
+    /// Drops everything: servers and the world refer to each other.
+    pub(crate) fn end(&self) {
+        let servers = std::mem::take(&mut *self.0.servers.lock());
+        servers.values().for_each(|server| drop(server.end()));
+        self.0.clients.lock().clear();
+        self.all_ids().into_iter().for_each(|id| self.disk(id).clear());
     }
 
     /// The server's clocks.
@@ -153,49 +309,6 @@ impl World {
         self.0.clocks.lock().insert(id, Clock { ahead, drift });
     }
 
-    /// Whether the server runs.
-    pub(crate) fn is_on(&self, id: ServerId) -> bool {
-        self.0.servers.lock().contains_key(&id)
-    }
-
-    /// Which run of the server this is, while it runs.
-    pub(crate) fn incarnation(&self, id: ServerId) -> Option<u64> {
-        Some(self.0.servers.lock().get(&id)?.incarnation)
-    }
-
-    /// A server's replica.
-    pub(crate) fn site(&self, id: ServerId, group: u64) -> Option<Arc<Mutex<Site>>> {
-        self.0.servers.lock().get(&id)?.sites.get(&group).cloned()
-    }
-
-    /// A server's member of a group, while it takes part.
-    pub(crate) fn member(&self, id: ServerId, group: u64) -> Option<Arc<Member<SimRuntime>>> {
-        self.site(id, group)?.lock().member.clone()
-    }
-
-    /// Lets `work` use a server's replica, and sends its output.
-    pub(crate) fn with<T>(
-        &self,
-        id: ServerId,
-        group: u64,
-        work: impl FnOnce(&mut Site, Now) -> T,
-    ) -> Option<T> {
-        let site = self.site(id, group)?;
-        let mut site = site.lock();
-        let done = work(&mut site, self.clock(id));
-        let letters = std::mem::take(&mut site.out.letters);
-        drop(site);
-        self.post(id, letters);
-        Some(done)
-    }
-
-    /// The same with the replica that leads, if there is one.
-    pub(crate) fn lead<T>(&self, group: u64, work: impl FnOnce(&mut Site, Now) -> T) -> Option<T> {
-        let leads = |id: &ServerId| self.with(*id, group, |site, _| site.replica.leads()).flatten();
-        let leader = SERVERS.iter().filter_map(|id| Some((leads(id)?, *id))).max()?;
-        self.with(leader.1, group, work)
-    }
-
     /// Makes a client of server `home`, which receives the messages for `name`.
     pub(crate) fn client(
         &self,
@@ -208,7 +321,7 @@ impl World {
         letters
     }
 
-    fn post(&self, from: ServerId, letters: Vec<Letter>) {
+    pub(crate) fn post(&self, from: ServerId, letters: Vec<Letter>) {
         let clients = self.0.clients.lock();
         for letter in letters {
             if let Some(client) = clients.get(&letter.to)
@@ -219,246 +332,6 @@ impl World {
         }
     }
 
-    /// Has every server that a client at `home` reaches take a message in, as it does when it listens to its subject.
-    pub(crate) fn tell(&self, home: ServerId, group: u64, mut take: impl FnMut(&mut Site, Now)) {
-        let reached = SERVERS
-            .iter()
-            .filter(|id| self.is_on(home) && self.network().passes(home, **id));
-        for id in reached {
-            self.with(*id, group, |site, now| {
-                // The leader hears it as well.
-                if site.replica.leads().is_some() {
-                    take(site, now);
-                    site.round(now);
-                }
-            });
-        }
-    }
-
-    /// Starts a server with all replicas that it has.
-    pub(crate) async fn start(&self, id: ServerId) {
-        if self.is_on(id) {
-            return;
-        }
-        let incarnation = {
-            let mut all = self.0.incarnations.lock();
-            let incarnation = all.entry(id).or_default();
-            *incarnation += 1;
-            *incarnation
-        };
-        self.checks().note(format_args!("{id} starts"));
-        let server = Server {
-            incarnation,
-            sites: BTreeMap::new(),
-        };
-        self.0.servers.lock().insert(id, server);
-        for group in self.disk(id).replicas() {
-            self.host(id, group).await;
-        }
-        for spec in &self.0.streams {
-            spawn(self.clone().schedule(id, spec.group));
-            spawn(reconcile(self.clone(), id, spec.group));
-        }
-    }
-
-    /// Has a server keep a replica, from what it stored or from nothing.
-    pub(crate) async fn host(&self, id: ServerId, group: u64) {
-        let Some(spec) = self.0.streams.iter().find(|spec| spec.group == group) else {
-            return;
-        };
-        let Some(incarnation) = self.incarnation(id) else {
-            return;
-        };
-        let mut stored = match self.disk(id).open(group) {
-            Ok(stored) => stored,
-            Err(error) => {
-                let why = format_args!("{id} cannot open its replica of group {group}: {error}");
-                return self.checks().note(why);
-            }
-        };
-        let (is_known, placed) = (stored.is_known, self.placed(group));
-        // A stream that has moved may have been here before.
-        stored.is_known |= placed.maker.is_none();
-        let (site, mark) = Site::open(id, spec, stored, self.clock(id), self.checks());
-        let is_first = placed.maker == Some(id) && !is_known;
-        let site = Arc::new(Mutex::new(site));
-        let started = self.begin(id, &site, mark).await;
-        {
-            let mut servers = self.0.servers.lock();
-            let server = servers.get_mut(&id);
-            let Some(server) = server.filter(|server| server.incarnation == incarnation) else {
-                return;
-            };
-            server.sites.insert(group, Arc::clone(&site));
-        }
-        if let Err(error) = started {
-            let why = format_args!("{id} cannot start its member of group {group}: {error}");
-            return self.checks().note(why);
-        }
-        let member = site.lock().member.clone();
-        if let Some(member) = member.filter(|_| is_first) {
-            let formed = member.form(&Members::voting(placed.servers)).await;
-            if let Err(error) = formed {
-                self.checks()
-                    .note(format_args!("{id} forms no group {group}: {error}"));
-            }
-        }
-    }
-
-    /// Starts a member that goes on behind `mark`.
-    ///
-    /// # Errors
-    /// When its log cannot be read.
-    pub(crate) async fn begin(&self, id: ServerId, site: &Arc<Mutex<Site>>, mark: Mark) -> io::Result<()> {
-        // unbounded: an inbox only queues, and the member waits while its driver has much to apply.
-        let (sender, mut events) = unbounded_channel();
-        let inbox = Box::new(move |event| drop(sender.send(event)));
-        let (group, storage, life) = {
-            let site = site.lock();
-            (site.number, Arc::clone(&site.storage), site.life)
-        };
-        // Servers that the stream moves away from may have entries that no other has.
-        let mut servers = self.placed(group).servers;
-        servers.extend(
-            SERVERS
-                .iter()
-                .filter(|id| self.disk(**id).replicas().contains(&group)),
-        );
-        let start = Start {
-            me: id,
-            mark,
-            servers,
-        };
-        let wire = Wire {
-            from: id,
-            group,
-            world: self.clone(),
-        };
-        let member = Member::start(start, storage, wire, inbox).await?;
-        site.lock().member = Some(Arc::new(member));
-        let (world, site) = (self.clone(), Arc::clone(site));
-        spawn(async move {
-            while let Some(event) = events.recv().await {
-                let letters = {
-                    let mut site = site.lock();
-                    site.on_event(life, event, world.clock(id));
-                    std::mem::take(&mut site.out.letters)
-                };
-                world.post(id, letters);
-            }
-        });
-        Ok(())
-    }
-
-    /// Ends a server, by a power cut or, with `keeps`, by itself.
-    pub(crate) async fn stop(&self, id: ServerId, keeps: bool) {
-        let Some(server) = self.0.servers.lock().remove(&id) else {
-            return;
-        };
-        self.checks().note(format_args!(
-            "{id} {}",
-            if keeps { "is killed" } else { "loses power" }
-        ));
-        let disk = self.disk(id);
-        if keeps {
-            disk.kill();
-        } else {
-            let sites = server.sites.values();
-            disk.power_cut(|| sites.for_each(|site| site.lock().write_last(self.clock(id))));
-        }
-        for site in server.sites.into_values() {
-            let member = {
-                let mut site = site.lock();
-                site.life += 1;
-                site.member.take()
-            };
-            if let Some(member) = member {
-                member.stop().await;
-            }
-        }
-    }
-
-    /// Deletes the server's replica of a group for good.
-    pub(crate) async fn unhost(&self, id: ServerId, group: u64) {
-        let site = {
-            let mut servers = self.0.servers.lock();
-            servers
-                .get_mut(&id)
-                .and_then(|server| server.sites.remove(&group))
-        };
-        let Some(site) = site else { return };
-        self.checks()
-            .note(format_args!("{id} gives its replica of group {group} up"));
-        let member = site.lock().dismiss();
-        if let Some(member) = member {
-            member.stop().await;
-        }
-        // The server may have lost its power meanwhile, and then still has the replica.
-        if self.is_on(id) {
-            self.disk(id).forget(group);
-            site.lock().log.log().release();
-        }
-    }
-
-    /// Heartbeats and elections of one server's member of a group.
-    async fn schedule(self, me: ServerId, group: u64) {
-        let Some(incarnation) = self.incarnation(me) else {
-            return;
-        };
-        let mut elections = Elections::new(me, group);
-        let mut heard: BTreeMap<ServerId, Heard> = BTreeMap::new();
-        loop {
-            pass(ms(50)).await;
-            if self.incarnation(me) != Some(incarnation) {
-                return;
-            }
-            self.hear(me, group, &mut heard);
-            self.with(me, group, Site::round);
-            let Some(member) = self.member(me, group) else {
-                continue;
-            };
-            let act = elections.decide(now(), &member.status(), &heard, random(u64::MAX));
-            member.set_leader_alive_for(elections.leader_alive_for());
-            if let Some(act) = act {
-                member.act(act);
-            }
-        }
-    }
-
-    /// Notes which servers can be reached, and their state of the group.
-    fn hear(&self, me: ServerId, group: u64, heard: &mut BTreeMap<ServerId, Heard>) {
-        let incarnations = self.0.incarnations.lock().clone();
-        for (id, incarnation) in incarnations.into_iter().filter(|(id, _)| *id != me) {
-            let entry = heard.entry(id).or_insert_with(|| Heard {
-                at: now(),
-                incarnation,
-                ..Heard::default()
-            });
-            if !self.network().connects(id, me) {
-                continue;
-            }
-            if self.is_on(id) {
-                let leads = self.member(id, group).is_some_and(|member| member.status().leads);
-                *entry = Heard {
-                    at: now(),
-                    incarnation,
-                    refuses: false,
-                    leads,
-                };
-            } else {
-                entry.refuses = true;
-            }
-        }
-    }
-
-    /// Drops everything: servers and the network refer to each other.
-    pub(crate) fn end(&self) {
-        let servers = std::mem::take(&mut *self.0.servers.lock());
-        drop(servers);
-        self.0.clients.lock().clear();
-        self.0.disks.values().for_each(ServerDisk::clear);
-    }
-
     /// Waits until `holds`, but no longer than `time`. Gives whether it does.
     pub(crate) async fn until(&self, time: Duration, mut holds: impl FnMut() -> bool) -> bool {
         let end = now() + time;
@@ -466,7 +339,7 @@ impl World {
             if now() >= end || self.checks().is_broken() {
                 return false;
             }
-            pass(ms(10)).await;
+            pass(ms(25)).await;
         }
         true
     }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::ids::{GroupId, LogIndex};
+use crate::ids::{GroupId, LogIndex, Seq};
 use crate::journal::part::ReplicaHead;
+use crate::journal::waiting::Waiting;
 use crate::log::{MemberReplay, Replay, Storage, StreamOptions};
 use crate::member::{Found, Log, MemberLog};
 use crate::store::Store;
@@ -32,6 +33,17 @@ impl Members {
     }
 }
 
+/// Kind of the stored data that a replica is opened from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// One of several replicas.
+    Shared,
+    /// The only replica.
+    Sole,
+    /// A stream from before the server joined its cluster.
+    Unreplicated,
+}
+
 /// Options of a replica, which stores messages on disk even for a stream in memory: without checkpoints its log could
 /// never be released. Messages are still counted as in memory.
 fn on_disk(options: &StreamOptions) -> StreamOptions {
@@ -51,6 +63,7 @@ impl Store {
         Found {
             was_alone: was_alone && head.is_none(),
             head,
+            is_rebuilt: false,
             entries,
             is_damaged: has_lost_head || self.members.is_damaged(id),
         }
@@ -83,7 +96,21 @@ impl Store {
         id: GroupId,
         options: &StreamOptions,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
-        self.open_member(id, options, false)
+        self.open_member(id, options, Kind::Shared)
+    }
+
+    /// Opens the only replica of a stream. If its checkpoints are lost, messages are those of the segments up to
+    /// [`MemberLog::purged`]. Otherwise as [`Store::open_member_stream`].
+    ///
+    /// # Errors
+    /// As [`Store::open_stream`].
+    #[doc(hidden)]
+    pub fn open_sole_member_stream(
+        &self,
+        id: GroupId,
+        options: &StreamOptions,
+    ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
+        self.open_member(id, options, Kind::Sole)
     }
 
     /// Continues a stream without replicas as a replica. Otherwise as [`Store::open_member_stream`].
@@ -95,26 +122,39 @@ impl Store {
         id: GroupId,
         options: &StreamOptions,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
-        self.open_member(id, options, true)
+        self.open_member(id, options, Kind::Unreplicated)
     }
 
     fn open_member(
         &self,
         id: GroupId,
         options: &StreamOptions,
-        was_alone: bool,
+        kind: Kind,
     ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
         self.note_opened(id)?;
         self.note_used(id);
-        let found = self.find_member(id, was_alone);
-        let is_purged = found.head.as_ref().is_some_and(|head| head.index > LogIndex(0));
+        let mut found = self.find_member(id, kind == Kind::Unreplicated);
+        let head = found.head.as_ref().filter(|head| head.index > LogIndex(0));
+        let rebuild_before = head.filter(|_| kind == Kind::Sole).map(|head| {
+            let is_logged = |entry: &&Waiting| {
+                entry.index > head.index && entry.frame().is_some_and(|frame| frame.lsn > head.since)
+            };
+            found
+                .entries
+                .iter()
+                .filter(is_logged)
+                .find_map(|entry| entry.first)
+                .unwrap_or(Seq(u64::MAX))
+        });
         let journal = Replay {
             member: Some(MemberReplay {
-                lacks_entries: found.is_damaged || is_purged,
+                lacks_entries: found.is_damaged || head.is_some(),
+                rebuild_before,
             }),
             ..Replay::default()
         };
         let mut opened = self.open_log(id, &on_disk(options), options.storage, journal)?;
+        found.is_rebuilt = rebuild_before.is_some() && opened.checkpoint.is_none();
         let log = self.new_member(id, opened.checkpoint, found);
         opened.log.join(Arc::clone(log.shared()));
         Ok((log, Box::new(opened.log)))
@@ -149,6 +189,8 @@ impl Store {
 
     fn new_member(&self, id: GroupId, checkpoint: Option<(LogIndex, Bytes)>, found: Found) -> MemberLog {
         let saved = checkpoint.as_ref().map_or(LogIndex(0), |(applied, _)| *applied);
+        let rebuilt = found.head.as_ref().filter(|_| found.is_rebuilt);
+        let saved = rebuilt.map_or(saved, |head| head.index);
         let is_new = found.head.is_none();
         let context = self.context();
         let log = Arc::new(Log::open(id, saved, found, context.logs.clone()));

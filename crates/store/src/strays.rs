@@ -65,6 +65,15 @@ impl Store {
         Ok(found)
     }
 
+    /// Describes a stream that is closed, once its files are written.
+    ///
+    /// # Errors
+    /// As the disk says.
+    #[doc(hidden)]
+    pub fn stray(&self, id: GroupId) -> io::Result<Stray> {
+        describe(self.disk(), self.pool(), &self.stream_dir(id), id)
+    }
+
     /// The last sequence in the checkpoint of a stream that is not open.
     #[doc(hidden)]
     #[must_use]

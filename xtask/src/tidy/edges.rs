@@ -21,7 +21,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("crates/jetstream", &["jsapi", "store", "subject"]),
     ("crates/config", &["conf", "auth", "jsapi", "subject"]),
     ("crates/raft", &["store", "jetstream", "subject"]),
-    ("crates/cluster", &["jsapi", "jetstream", "raft"]),
+    (
+        "crates/cluster",
+        &["jsapi", "subject", "store", "jetstream", "raft"],
+    ),
     ("crates/client", &["proto", "jsapi", "auth", "subject", "tls"]),
     (
         "crates/server",
@@ -44,7 +47,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "crates/cli",
         &["client", "jsapi", "jetstream", "auth", "config", "subject"],
     ),
-    ("crates/sim", &["jsapi", "store", "jetstream", "raft"]),
+    ("crates/sim", &["jsapi", "store", "jetstream", "raft", "cluster"]),
     ("xtask", &[]),
     ("tests", &[ANY]),
     ("benches", &[ANY]),
@@ -58,6 +61,7 @@ const KEPT: &[(&str, &[&str])] = &[
             "crates/client",
             "crates/server",
             "crates/raft",
+            "crates/cluster",
             "crates/sim",
             "crates/cli",
             "tests",

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_jsapi::stream::Retention;
+use natterjack_store::seeded;
 
 use super::StreamGroup;
 use super::log::REPLICA_CHANGES_DELAY_NS;
@@ -319,12 +320,17 @@ impl StreamGroup {
             let stays = is_mine(*id, *epoch);
             if !stays {
                 consumers.cease(*id, line, fx);
+                // These acks were never reported, and must not be confirmed if the consumer comes back.
+                served
+                    .answers
+                    .retain(|(other, _)| other != id || seeded::has("former-server-confirms"));
             }
             stays
         });
         let is_open = |told: &ConsumerReport| {
             let lead = applied.lead(told.consumer);
-            is_mine(told.consumer, told.epoch) && lead.is_some_and(|lead| lead.told != told.n)
+            let is_awaited = told.begins || !seeded::has("report-unawaited");
+            is_awaited && is_mine(told.consumer, told.epoch) && lead.is_some_and(|lead| lead.told != told.n)
         };
         let Some(sent) = served.sent.take_if(|sent| !sent.report.told.iter().any(is_open)) else {
             return;
@@ -338,7 +344,7 @@ impl StreamGroup {
             }
         }
         for (id, reply) in sent.answers {
-            if served.has(id) {
+            if served.has(id) || seeded::has("former-server-confirms") {
                 fx.send(&reply, None, &[], &[]);
             }
         }

@@ -1,6 +1,7 @@
 //! The streams of a cluster and their servers: the state machine that all members of the meta group run. Its state depends
 //! on the entries alone, so it is the same on every member.
 
+mod durables;
 mod entry;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -194,6 +195,7 @@ pub struct Registry {
     origins: BTreeMap<u64, Origin>,
     /// Deleted consumers that their streams still have, by group and name, each with the entry that deleted it.
     doomed: BTreeMap<u64, BTreeMap<String, u64>>,
+    durables: BTreeMap<u64, durables::Recorded>,
 }
 
 impl Registry {
@@ -317,19 +319,22 @@ impl Registry {
                 })
             }
             Entry::Delete { group } => {
-                let Some(gone) = self.streams.remove(&group) else {
+                let Some(gone) = self.remove(group) else {
                     return Applied::Void;
                 };
-                let key = (gone.account.clone(), gone.config.name.clone());
-                self.names.remove(&key);
-                self.origins.remove(&group);
-                self.doomed.remove(&group);
                 self.gone.push_back((group, gone.created));
                 if self.gone.len() > GONE_MAX {
                     self.gone.pop_front();
                 }
                 Applied::Done
             }
+            Entry::Recreate {
+                group,
+                placed,
+                members,
+                preferred,
+            } => self.recreate(index, group, placed, members, preferred),
+            Entry::Durables { group, changes } => self.record_durables(index, group, changes),
             Entry::Doom { group, consumer } => self.doom(index, group, consumer),
             Entry::Bury { group, upto } => self.bury(group, upto),
             Entry::CreateTemplate(of) => {
@@ -352,6 +357,44 @@ impl Registry {
         (assigned.group, assigned.version, assigned.placed) = (index, index, index);
         self.insert(assigned);
         Applied::Done
+    }
+
+    fn remove(&mut self, group: u64) -> Option<Arc<Assigned>> {
+        let gone = self.streams.remove(&group)?;
+        self.names
+            .remove(&(gone.account.clone(), gone.config.name.clone()));
+        self.origins.remove(&group);
+        self.doomed.remove(&group);
+        self.durables.remove(&group);
+        Some(gone)
+    }
+
+    fn recreate(
+        &mut self,
+        index: u64,
+        group: u64,
+        placed: u64,
+        members: BTreeSet<u64>,
+        preferred: u64,
+    ) -> Applied {
+        let Some(old) = self.group(group).filter(|old| old.placed == placed) else {
+            return Applied::Void;
+        };
+        let next = Assigned {
+            members,
+            preferred,
+            ..Assigned::clone(old)
+        };
+        let mut durables = self.durables.remove(&group).unwrap_or_default();
+        durables.retain(|name, _| {
+            self.doomed(group)
+                .is_none_or(|deleted| !deleted.contains_key(name))
+        });
+        if !durables.is_empty() {
+            self.durables.insert(index, durables);
+        }
+        self.remove(group);
+        self.create(index, next)
     }
 
     fn doom(&mut self, index: u64, group: u64, consumer: String) -> Applied {
@@ -418,6 +461,7 @@ impl Registry {
                 put_bytes(&mut out, consumer.as_bytes());
             }
         }
+        self.put_durables(&mut out);
         out
     }
 
@@ -454,7 +498,8 @@ impl Registry {
             registry.origins.insert(group, origin);
         }
         while let Some(group) = take(&mut rest) {
-            registry.doom(take(&mut rest)?, group, take_text(&mut rest)?);
+            let index = take(&mut rest)?;
+            registry.apply(index, durables::entry(group, take_text(&mut rest)?)?);
         }
         Some(registry)
     }
@@ -594,7 +639,7 @@ mod tests {
         let name = prop_oneof![Just("S"), Just("T"), Just("U")];
         let members = proptest::collection::btree_set(1u64..6, 1..4);
         let entry =
-            (0..9, name, members, 1u64..12, 1u64..12).prop_map(|(kind, name, members, group, seen)| {
+            (0..11, name, members, 1u64..12, 1u64..12).prop_map(|(kind, name, members, group, seen)| {
                 let template = Template {
                     name: name.into(),
                     ..Template::default()
@@ -616,6 +661,16 @@ mod tests {
                     6 => Entry::Doom {
                         group,
                         consumer: name.into(),
+                    },
+                    8 => Entry::Recreate {
+                        group,
+                        placed: group,
+                        members,
+                        preferred: 1,
+                    },
+                    9 => Entry::Durables {
+                        group,
+                        changes: vec![(name.into(), (seen > 3).then(|| "{ }".into()))],
                     },
                     7 => Entry::Bury { group, upto: seen },
                     _ => Entry::CreateTemplate(Box::new(TemplateOf {

@@ -197,8 +197,13 @@ impl Stream {
         if let Some(counted) = self.overlay.counters.get(subject) {
             return Ok(counted.clone());
         }
-        let Some(message) = self.store.last_for(subject).and_then(|s| self.store.load(s).ok()) else {
-            return Ok(Counted::default());
+        let message = match self.store.last_for(subject).map(|seq| self.store.load(seq)) {
+            Some(Ok(message)) => message,
+            // Counting from zero would store a wrong total for good.
+            Some(Err(natterjack_store::LoadError::Lost)) => {
+                return Err(errors::MESSAGE_COUNTER_BROKEN);
+            }
+            _ => return Ok(Counted::default()),
         };
         Ok(Counted {
             total: counter::stored(message.payload())?,

@@ -116,7 +116,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
         let there = status.matched.get(&to).copied().flatten().map_or(0, |at| at.0);
         let is_near = status.last.map_or(0, |at| at.0).saturating_sub(there) <= NEAR;
-        if !status.members.is_voter(to) || !is_near {
+        if to == self.me || !status.members.is_voter(to) || !is_near {
             return Err(ChangeError::Behind(to));
         }
         if !self.proposer.hold() {

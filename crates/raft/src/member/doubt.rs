@@ -60,6 +60,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         reporter: Arc<Reporter>,
         storage: Arc<dyn LogStorage>,
         call: Caller,
+        is_managed: impl Fn() -> bool + Send + 'static,
     ) -> Arc<Self> {
         let state = State {
             is_open: storage.doubts(),
@@ -76,7 +77,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             state: Mutex::new(state),
         });
         if is_open {
-            drop(Rt::spawn(Arc::clone(&doubt).settle()));
+            drop(Rt::spawn(Arc::clone(&doubt).settle(is_managed)));
         }
         doubt
     }
@@ -93,6 +94,10 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             || state.longest.is_some_and(|longest| last >= longest)
     }
 
+    pub(super) fn set_longest(&self, longest: Option<Position>) {
+        self.state.lock().longest = longest.map(Some);
+    }
+
     pub(super) fn note_candidate(&self, candidate: Option<ServerId>) {
         self.state.lock().candidate = candidate;
     }
@@ -105,9 +110,10 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         }
     }
 
-    async fn settle(self: Arc<Self>) {
+    async fn settle(self: Arc<Self>, is_managed: impl Fn() -> bool) {
         while self.is_open() && !self.reporter.is_stopped() {
-            if self.has_everything().await {
+            let is_managed = is_managed();
+            if self.has_everything(is_managed).await {
                 self.trust();
             } else {
                 let _elapsed = Rt::timeout(LOOK, pending::<()>()).await;
@@ -116,7 +122,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
     }
 
     /// Checks whether the member has everything that any member has.
-    async fn has_everything(&self) -> bool {
+    async fn has_everything(&self, is_managed: bool) -> bool {
         if self.reporter.leads().is_some() {
             // A leader asked all members before it was elected.
             return true;
@@ -136,8 +142,12 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         } else if let Some(leader) = leader.filter(|leader| *leader != self.me) {
             let there = self.ask(leader).await;
             if let Some(there) = there.filter(|there| there.leads) {
-                self.state.lock().goal = there.last().map(|last| last.index);
+                let mut state = self.state.lock();
+                (state.goal, state.longest) = (there.last().map(|last| last.index), None);
             }
+        }
+        if is_managed {
+            return false;
         }
         let all = if members.all().is_empty() {
             self.servers.clone()

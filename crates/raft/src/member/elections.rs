@@ -282,6 +282,13 @@ impl Elections {
             return Some(Act::StepDown);
         }
         let since = self.beat.map_or(Duration::MAX, |last| now.saturating_sub(last));
+        // A driver also steps down when its server loses its vote, which it may get back in the same term.
+        let is_idle = status.last == status.committed
+            && self.seen.committed == status.last
+            && now >= self.seen_at + AGAIN;
+        if !status.serves && is_idle && self.stepped_down != Some(status.term) {
+            (self.stepped_down, self.has_asked) = (Some(status.term), false);
+        }
         if !status.serves && !is_cut_off && self.stepped_down == Some(status.term) {
             if since < AGAIN {
                 return None;

@@ -13,6 +13,7 @@ mod body;
 mod change;
 mod doubt;
 mod elections;
+mod epoch;
 mod journal_log;
 mod machine;
 mod mark;
@@ -46,6 +47,8 @@ use prost::Message;
 pub use body::{Body, Members, Position, ServerId, Vote, server_id, server_key};
 pub use change::ChangeError;
 pub use elections::{Act, Elections, Heard};
+#[doc(hidden)]
+pub use epoch::epoch_of;
 pub use journal_log::JournalLog;
 pub use mark::Mark;
 pub use network::{Transport, Way};
@@ -143,6 +146,7 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     /// Entry that it must apply to have caught up; `u64::MAX` until a leader has named it.
     catch_up_to: AtomicU64,
     has_restarted: bool,
+    fence: epoch::Fence,
 }
 
 impl<Rt: AsyncRuntime> fmt::Debug for Member<Rt> {
@@ -186,6 +190,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             return Err(io::Error::other(why));
         }
         align(storage.as_ref(), mark.at)?;
+        let fence = epoch::Fence::open(me, storage.as_ref());
         let reporter = Arc::new(Reporter::new(me, storage.extent().vote, mark.clone(), inbox));
         let machine = Machine::new(Arc::clone(&reporter), mark);
         let has_restarted = reporter.vote().is_some();
@@ -203,6 +208,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             let caller = caller.clone();
             Box::pin(async move { caller.call(to, request, Way::Quick).await })
         });
+        let owner = transport.clone();
+        let is_managed = move || owner.is_recovery_managed();
         let network = Network {
             transport,
             voting: Arc::clone(&voting),
@@ -214,12 +221,21 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let raft = Raft::new(me, Arc::new(settings), network, log, machine.clone())
             .await
             .map_err(|error| io::Error::other(error.to_string()))?;
-        let doubt = Doubt::new(me, servers, raft.clone(), Arc::clone(&reporter), storage, call);
+        let doubt = Doubt::new(
+            me,
+            servers,
+            raft.clone(),
+            Arc::clone(&reporter),
+            storage,
+            call,
+            is_managed,
+        );
         let member = Arc::clone(&doubt);
         Ok(Self {
             me,
             doubt,
             has_restarted,
+            fence,
             voter: Arc::new(Voter { member, voting }),
             proposer: Proposer::new(raft.clone(), Arc::clone(&reporter)),
             raft,
@@ -431,7 +447,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// As [`Self::answer`], and when the request is made in the name of another server.
     pub async fn answer_from(&self, caller: ServerId, request: Bytes) -> io::Result<Bytes> {
         let call = Call::from_request(request)?;
-        if call.sender().is_some_and(|sender| sender != caller) {
+        if call.sender().is_some_and(|(sender, _)| sender != caller) {
             let text = "the request is made in the name of another server";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         }
@@ -440,7 +456,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
 
     async fn handle(&self, call: Call) -> io::Result<Bytes> {
         let ended = |error: &dyn fmt::Display| io::Error::other(error.to_string());
-        let sender = call.sender();
+        self.check_epoch(&call)?;
+        let sender = call.sender().map(|(server, _)| server);
         let reply = match call {
             Call::Append(append) => {
                 self.everywhere.store(append.everywhere, Ordering::Relaxed);
@@ -464,7 +481,6 @@ impl<Rt: AsyncRuntime> Member<Rt> {
                 self.doubt.note_candidate(sender);
                 Reply::refused(self.reporter.vote(), self.doubt.storage.extent().last)
             }
-            Call::Hand(_) if self.doubt.is_open() => Reply::Handed(false),
             Call::Where(_) => {
                 if self.reporter.leads().is_some() {
                     // The other member may have missed the last entry or its commit.
@@ -478,8 +494,23 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             Call::Ask(ask) if ask.pre => self.voter.pre_vote(&ask.into_raft()?),
             Call::Ask(ask) => self.voter.vote(ask.into_raft()?).await?,
             Call::Hand(hand) => {
-                let answer = self.raft.handle_transfer_leader(hand.into_raft()?).await;
-                Reply::Handed(answer.map_err(|e| ended(&e))?.is_ok())
+                let request = hand.into_raft::<Rt>()?;
+                // A new replica is asked to lead as soon as it has the leader's whole log, which is all that it has to recover.
+                if *request.to_node_id() == self.me
+                    && self.last().is_some()
+                    && request.last_log_id().copied().map(Position::of) == self.last()
+                {
+                    self.trust();
+                }
+                Reply::Handed(
+                    !self.doubts()
+                        && self
+                            .raft
+                            .handle_transfer_leader(request)
+                            .await
+                            .map_err(|e| ended(&e))?
+                            .is_ok(),
+                )
             }
             Call::Lacks(lacks) => {
                 let (vote, at) = lacks.read()?;
@@ -503,6 +534,26 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Marks the log as complete: there was no group yet from which it could have lost entries.
     pub fn trust(&self) {
         self.doubt.trust();
+    }
+
+    /// Lets a recovering member vote for candidates whose log reaches `longest`, the end of the longest copy; `None` revokes that.
+    #[doc(hidden)]
+    pub fn permit_votes(&self, longest: Option<Position>) {
+        self.doubt.set_longest(longest);
+    }
+
+    /// The last entry of the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last(&self) -> Option<Position> {
+        self.doubt.storage.extent().last
+    }
+
+    /// The commit index that this member first heard from a leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_commit(&self) -> Option<u64> {
+        Some(self.catch_up_to.load(Ordering::Relaxed)).filter(|at| (1..u64::MAX).contains(at))
     }
 
     /// [`Status::lacks`] alone, for looks at many groups.
@@ -530,15 +581,22 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let metrics = metrics.borrow_watched();
         let index = |id: types::RaftLogId| Position::of(id).index;
         let matched = metrics.replication.iter().flatten();
+        let (members, serves) = (
+            Members::of(metrics.membership_config.membership()),
+            self.reporter.leads().is_some(),
+        );
+        // openraft lets a learner lead on, but its driver has stepped down.
+        let may_lead = (serves || members.is_voter(self.me))
+            && self.handed.load(Ordering::Relaxed) != metrics.current_term;
         Status {
             leader: metrics.current_leader,
-            leads: metrics.state.is_leader() && self.handed.load(Ordering::Relaxed) != metrics.current_term,
-            serves: self.reporter.leads().is_some(),
+            leads: metrics.state.is_leader() && may_lead,
+            serves,
             term: metrics.current_term,
             last: metrics.last_log_index.map(|n| LogIndex(n + 1)),
             purged: metrics.purged.map(index),
             committed: metrics.last_applied.map(index),
-            members: Members::of(metrics.membership_config.membership()),
+            members,
             matched: matched.map(|(id, at)| (*id, at.map(index))).collect(),
             failure: metrics.running_state.as_ref().err().map(ToString::to_string),
             lacks: *self.lacks.lock(),

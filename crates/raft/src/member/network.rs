@@ -34,6 +34,13 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// answer for a while, since openraft waits for it. Requests of one way should arrive in the order in which they are
     /// first polled: entries are sent again if they do not.
     fn call(&self, to: ServerId, request: Bytes, way: Way) -> impl Future<Output = io::Result<Bytes>> + Send;
+
+    /// Whether the member's owner finds the other copies after a loss of data, and reports them through
+    /// [`Member::permit_votes`](super::Member::permit_votes). Otherwise the member asks the servers that it knows of.
+    #[doc(hidden)]
+    fn is_recovery_managed(&self) -> bool {
+        false
+    }
 }
 
 /// Way that a request takes to a member.

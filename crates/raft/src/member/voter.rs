@@ -201,6 +201,13 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
                 Some(Some((_, answer))) => self.adopt_term(Vote::of(answer.vote)).await,
             }
         }
+        if self.member.raft.metrics().borrow_watched().state.is_leader() {
+            // After a failed transfer openraft still leads, and starts no election until it has voted for another member.
+            if let Some(server) = granted.into_iter().find(|id| *id != me) {
+                self.adopt_term(Vote { server, ..vote }).await;
+            }
+            return;
+        }
         self.elect(epoch);
     }
 

@@ -162,13 +162,13 @@ impl Call {
             .ok_or_else(|| io::Error::other("a request without content"))
     }
 
-    /// The leader or candidate in whose name the call is made.
-    pub(super) fn sender(&self) -> Option<ServerId> {
+    /// The server in whose name the call is made, and its term.
+    pub(super) fn sender(&self) -> Option<(ServerId, u64)> {
         match self {
             Self::Append(Append { vote, .. })
             | Self::Ask(Ask { vote, .. })
             | Self::Hand(Hand { vote, .. })
-            | Self::Lacks(Lacks { vote, .. }) => vote.as_ref().map(|vote| vote.server),
+            | Self::Lacks(Lacks { vote, .. }) => vote.as_ref().map(|vote| (vote.server, vote.term)),
             Self::Where(_) => None,
         }
     }

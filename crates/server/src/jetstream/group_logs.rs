@@ -3,29 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
+use natterjack_cluster::driver::{consumer_group_number, stream_of};
 use natterjack_jetstream::meta::LocalEntry;
 use natterjack_raft::member::JournalLog;
 
 use super::JetStream;
 use crate::spawn::aside;
 
-/// Set in the numbers of consumers' groups, and in none of a stream.
-const OF_CONSUMER: u64 = 1 << 63;
-
-/// Number of a consumer's group among all groups of the cluster; `stream` is that of its stream's group.
-pub(super) const fn number(stream: u64, token: u32) -> u64 {
-    OF_CONSUMER | stream << u32::BITS | token as u64
-}
-
-/// Group of the stream that group `number` belongs to, if that is a consumer's.
-pub(super) const fn stream_of(number: u64) -> Option<u64> {
-    if number & OF_CONSUMER == 0 {
-        return None;
-    }
-    Some((number & !OF_CONSUMER) >> u32::BITS)
-}
-
 /// A log that was opened.
+#[derive(Clone)]
 pub(super) struct Opened {
     pub(super) log: Arc<JournalLog>,
     /// Whether this server had it before.
@@ -50,7 +36,7 @@ impl JetStream {
 
     /// Groups of the consumers of `stream` that have a log here.
     pub(super) fn group_logs(&self, stream: u64) -> Vec<u64> {
-        let all = number(stream, 0)..=number(stream, u32::MAX);
+        let all = consumer_group_number(stream, 0)..=consumer_group_number(stream, u32::MAX);
         self.meta.read(|meta| meta.replicas_in(all).collect())
     }
 
@@ -78,17 +64,5 @@ impl JetStream {
         for number in orphans {
             self.remove_group_log(number).await;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_name_their_stream() {
-        assert_eq!(stream_of(number(77, u32::MAX)), Some(77));
-        assert_eq!(stream_of(77), None);
-        assert!(number(77, u32::MAX) < number(78, 0));
     }
 }

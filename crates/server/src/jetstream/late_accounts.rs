@@ -10,7 +10,7 @@ use natterjack_jetstream::meta::Assignment;
 use tokio::time::timeout;
 
 use super::JetStream;
-use super::meta::{MetaGroup, Question};
+use super::meta::{MetaGroup, requests};
 use crate::account::Account;
 use crate::clock;
 use crate::spawn::aside;
@@ -62,7 +62,7 @@ impl JetStream {
     /// Has the other servers fetch the account `name`: any of them may have to answer its first request.
     pub(crate) async fn share_account(&self, name: &str) {
         let Some(group) = self.group() else { return };
-        let question = Question::Fetch {
+        let question = requests::FetchAccount {
             account: name.to_owned(),
         };
         let others = group
@@ -70,11 +70,7 @@ impl JetStream {
             .there()
             .into_iter()
             .filter(|id| *id != group.peers.me());
-        let _late = timeout(
-            SHARE_MAX,
-            join_all(others.map(|id| group.ask::<()>(id, &question))),
-        )
-        .await;
+        let _late = timeout(SHARE_MAX, join_all(others.map(|id| group.ask(id, &question)))).await;
     }
 
     /// Accounts with streams that this server has or is to have.
@@ -98,7 +94,7 @@ impl JetStream {
 /// Accounts with JetStream on any server.
 async fn accounts_of_all(group: &MetaGroup) -> BTreeSet<String> {
     let servers = group.peers.there().into_iter();
-    let asked = servers.map(|id| group.ask::<Vec<String>>(id, &Question::Accounts));
+    let asked = servers.map(|id| group.ask(id, &requests::Accounts));
     join_all(asked).await.into_iter().flatten().flatten().collect()
 }
 

@@ -60,10 +60,9 @@ pub(super) async fn keep(jetstream: Weak<JetStream>) {
         };
         jetstream.meta.save_if_due();
         if let Some(group) = jetstream.group() {
-            group.save_if_due();
+            group.save_if_due(clock::wall());
         }
         jetstream.pass_on_calls();
-        jetstream.mend_members();
         let hangs = jetstream.store.writing_for() > HANGS_AFTER;
         if let Some(peers) = jetstream.host.peers() {
             peers.set_disk(jetstream.health() == Health::Full, hangs);

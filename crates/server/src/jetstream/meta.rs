@@ -2,26 +2,20 @@
 //! saved, which frees old journal files. Decides nothing about streams. In a cluster the list is that of the [`MetaGroup`].
 
 mod advisories;
-mod bringing;
-mod catching_up;
-mod choosing;
 mod comparing;
 mod consumer_names;
-mod copies;
 mod doomed;
-mod founding;
+mod durables;
 mod group;
 mod handover;
 mod held;
 mod hubs;
 mod infos;
-mod keeping;
 mod leading;
-mod leftovers;
-mod questions;
+mod node;
 mod quorum;
 mod removal;
-mod repair;
+pub(super) mod requests;
 mod restoring;
 mod serving;
 mod usage;
@@ -40,14 +34,14 @@ use super::JetStream;
 use crate::peers::{Peers, Topic};
 use crate::spawn::vital;
 pub(super) use advisories::{consumer_elected, consumer_quorum_lost, rescued};
-pub(super) use catching_up::saved;
 pub(crate) use comparing::Content;
+pub(super) use durables::ChangedConsumers;
 pub(crate) use group::MetaGroup;
 pub(crate) use handover::{Encoded, MissedRequest};
 pub(crate) use infos::{consumer_group_name, replicas};
 pub(super) use infos::{consumer_servers, copies};
-pub(crate) use questions::{Changed, ConsumerRequest, Question, Uses};
 pub(super) use quorum::Stranded;
+pub(crate) use requests::{Changed, ConsumerRequest, Uses};
 pub(super) use serving::report;
 
 /// Changes after which the whole list is saved.
@@ -58,33 +52,24 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// Takes part in the list of streams of a cluster, for as long as JetStream runs.
 async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     jetstream.remove_orphaned_logs().await;
-    let group = match MetaGroup::start(&jetstream, peers).await {
-        Ok(group) => group,
+    let (group, events) = match MetaGroup::start(&jetstream, peers).await {
+        Ok(started) => started,
         Err(error) => {
             tracing::error!("JetStream meta layer is not running: {error}");
             return;
         }
     };
-    group.listen(&jetstream);
-    group.lend();
+    group.listen();
     group.take_archives();
     group.take_reports(Topic::Served, |task, from, report| task.take_report(from, report));
     group.take_reports(Topic::Summary, |task, _, summary| task.group.on_summary(summary));
-    let weak = Arc::downgrade(&group);
-    let keeping = keeping::keep(weak.clone(), Arc::downgrade(&jetstream));
-    jetstream.keep_task(vital("The maintenance of replicas", keeping));
+    for (name, task) in natterjack_cluster::tasks(&group, events) {
+        jetstream.keep_task(vital(name, task));
+    }
     jetstream.keep_task(vital(
-        "The maintenance of the cluster's membership",
-        founding::look_after(weak),
+        "The record of durable consumers",
+        durables::run(Arc::downgrade(&group)),
     ));
-    jetstream.keep_task(vital(
-        "The repair of assignments",
-        repair::run(Arc::downgrade(&group)),
-    ));
-    let clearing = leftovers::clear(Arc::downgrade(&group), Arc::downgrade(&jetstream));
-    jetstream.keep_task(vital("The removal of old replicas", clearing));
-    let bringing = bringing::bring(Arc::downgrade(&group), Arc::downgrade(&jetstream));
-    jetstream.keep_task(vital("The transfer of own streams to the cluster", bringing));
     let sharing = usage::share(Arc::downgrade(&group), Arc::downgrade(&jetstream));
     jetstream.keep_task(vital("The count of accounts' usage on other servers", sharing));
     let naming = consumer_names::share(Arc::downgrade(&group));

@@ -1,23 +1,22 @@
 //! Starts members of a stream's raft group and connects them: through the cluster's servers, or in memory for tests.
 
-use std::any::Any;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use natterjack_cluster::driver::{MemberEvent, Network, Registration, Sink};
 use natterjack_raft::Member;
 use natterjack_raft::member::{Inbox, JournalLog, Mark, ServerId, Start};
 
 use super::meta;
 use super::stream::Stream;
+use super::stream_task::StreamTask;
 use crate::peers::{Peers, Topic};
 
-/// Keeps a member reachable until it is dropped.
-pub(super) type Registered = Box<dyn Any + Send>;
-
-/// Connects the members of one raft group.
-pub(super) trait GroupNetwork: Send + Sync {
+/// Connects the members of a stream's group.
+pub(super) trait GroupNetwork: Network {
     /// Number of this server.
     fn me(&self) -> ServerId;
 
@@ -30,12 +29,6 @@ pub(super) trait GroupNetwork: Send + Sync {
     fn can_write(&self) -> bool {
         true
     }
-
-    /// Starts the member of this server.
-    fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member>>;
-
-    /// Registers the member for messages, heartbeats and elections.
-    fn register(&self, member: &Arc<Member>) -> Registered;
 
     /// Sends a report on consumers that this server serves to the stream's leader.
     fn report(&self, _member: &Member, _report: Vec<u8>) {}
@@ -53,6 +46,37 @@ pub(super) struct AmongPeers {
     pub(super) group: u64,
     /// Servers with a replica when this one was added.
     pub(super) servers: BTreeSet<ServerId>,
+    /// Time for which a new member leaves elections to the others.
+    pub(super) election_delay: Duration,
+}
+
+impl AmongPeers {
+    pub(super) fn new(peers: &Arc<Peers>, group: u64) -> Self {
+        Self {
+            peers: Arc::clone(peers),
+            group,
+            servers: BTreeSet::new(),
+            election_delay: Duration::ZERO,
+        }
+    }
+}
+
+impl Network for AmongPeers {
+    fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member>> {
+        let start = Start {
+            me: self.peers.me(),
+            mark,
+            servers: self.servers.clone(),
+        };
+        Box::pin(Member::start(start, log, self.peers.transport(self.group), inbox))
+    }
+
+    fn register(&self, member: &Arc<Member>) -> Registration {
+        Box::new(
+            self.peers
+                .host(self.group, Arc::clone(member), self.election_delay),
+        )
+    }
 }
 
 impl GroupNetwork for AmongPeers {
@@ -68,19 +92,6 @@ impl GroupNetwork for AmongPeers {
         !self.peers.cannot_write()
     }
 
-    fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member>> {
-        let start = Start {
-            me: self.peers.me(),
-            mark,
-            servers: self.servers.clone(),
-        };
-        Box::pin(Member::start(start, log, self.peers.transport(self.group), inbox))
-    }
-
-    fn register(&self, member: &Arc<Member>) -> Registered {
-        Box::new(self.peers.host(self.group, Arc::clone(member)))
-    }
-
     fn report(&self, member: &Member, report: Vec<u8>) {
         if let Some(leader) = member.status().leader {
             meta::report(&self.peers, Topic::Served, self.group, leader, &report);
@@ -92,19 +103,15 @@ impl GroupNetwork for AmongPeers {
     }
 }
 
-/// Starts a member that sends its events to the task of `stream`, marked with `life`.
-pub(super) async fn start(
-    network: &dyn GroupNetwork,
+/// Passes the events of a member to the task of `stream`.
+pub(super) fn sink(
     stream: &Arc<Stream>,
-    log: Arc<JournalLog>,
-    mark: Mark,
-    life: u64,
-) -> io::Result<Arc<Member>> {
+    take: impl Fn(&mut StreamTask, MemberEvent) + Copy + Send + Sync + 'static,
+) -> Sink {
     let stream = Arc::downgrade(stream);
-    let inbox = Box::new(move |event| {
+    Arc::new(move |event| {
         if let Some(stream) = stream.upgrade() {
-            stream.call(move |task| task.on_event(life, event));
+            stream.call(move |task| take(task, event));
         }
-    });
-    Ok(Arc::new(network.start(mark, log, inbox).await?))
+    })
 }

@@ -45,7 +45,11 @@ pub(crate) struct StoredReplicas {
 }
 
 /// Calls `each` for the content of the entries of `log` behind `at`, in order.
-fn read_behind(log: &MemberLog, at: LogIndex, each: &mut dyn FnMut(LogIndex, EntryBody)) -> io::Result<()> {
+pub(super) fn read_behind(
+    log: &MemberLog,
+    at: LogIndex,
+    each: &mut dyn FnMut(LogIndex, EntryBody),
+) -> io::Result<()> {
     let end = log.last().map_or(at, |last| last.index).next();
     let mut next = at.next();
     while next < end {

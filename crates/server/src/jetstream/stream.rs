@@ -18,6 +18,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::backlog::Backlog;
 use super::inbox::{Call, Inbox, Item, Room};
+use super::meta::ChangedConsumers;
 use super::stream_task::{ShownGroup, StreamTask};
 use crate::account::Watcher;
 use crate::clock;
@@ -53,6 +54,7 @@ pub(crate) struct Stream {
     pub(crate) consumers: RwLock<HashMap<Box<[u8]>, Named>>,
     /// Whether the cluster has yet to learn the present names of its consumers.
     pub(super) has_new_names: AtomicBool,
+    pub(super) changed_consumers: Mutex<ChangedConsumers>,
     /// Whether other servers serve some of its consumers.
     pub(super) has_away: AtomicBool,
     /// Raft groups that its consumers have of their own.
@@ -114,6 +116,7 @@ impl Stream {
             long_form,
             config: RwLock::new(Arc::new(config)),
             consumers: RwLock::default(),
+            changed_consumers: Mutex::default(),
             has_new_names: AtomicBool::new(false),
             has_away: AtomicBool::new(false),
             groups: Mutex::default(),

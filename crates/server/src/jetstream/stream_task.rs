@@ -3,7 +3,6 @@
 
 mod backlog;
 mod checkpoints;
-mod copied;
 mod creations;
 mod current;
 mod direct;

@@ -26,6 +26,9 @@ impl StreamTask {
             if changed.how != How::Updated {
                 self.stream.has_new_names.store(true, Ordering::Relaxed);
             }
+            if self.stream.is_replica && !self.follows {
+                self.stream.changed_consumers.lock().add(&changed.name);
+            }
             self.watch(changed.id);
             if !self.follows {
                 self.advise(&changed);

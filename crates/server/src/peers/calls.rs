@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_cluster::identity;
+use natterjack_cluster::membership::{identity, quorum};
 use natterjack_raft::member::{ServerId, Transport, Way};
 use tokio::time::timeout;
 
@@ -108,5 +108,9 @@ impl Transport for PeerTransport {
             cluster_id: self.peers.cluster_id(),
         };
         self.peers.call(to, way, Item::Raft(call)).await
+    }
+
+    fn is_recovery_managed(&self) -> bool {
+        natterjack_cluster::driver::is_stream(self.group) && quorum::manages_recovery(&self.peers.all())
     }
 }

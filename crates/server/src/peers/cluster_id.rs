@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use natterjack_cluster::identity;
+use natterjack_cluster::membership::identity;
 use natterjack_raft::member::ServerId;
 
 use super::Peers;
@@ -13,9 +13,8 @@ impl Peers {
         self.cluster_id.load(Ordering::Acquire)
     }
 
-    /// Sets the id from the meta state. Returns whether it has changed.
-    pub(crate) fn set_cluster_id(&self, id: u64) -> bool {
-        self.cluster_id.swap(id, Ordering::AcqRel) != id
+    pub(crate) fn set_cluster_id(&self, id: u64) {
+        self.cluster_id.store(id, Ordering::Release);
     }
 
     /// Compares the id in a heartbeat of server `from` with this server's.

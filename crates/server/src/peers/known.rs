@@ -93,6 +93,12 @@ impl Directory {
         self.servers.get(&id).is_some_and(|known| known.is_online(now))
     }
 
+    pub(super) fn claims_lead(&self, id: ServerId, group: u64, now: Duration) -> bool {
+        self.servers
+            .get(&id)
+            .is_some_and(|known| known.is_online(now) && known.leads.contains(&group))
+    }
+
     /// The paths of the channel `way` to `id`.
     pub(super) fn paths(&mut self, id: ServerId, way: Way) -> Option<&mut Paths> {
         let (control, bulk) = self.servers.get_mut(&id)?.paths.as_mut()?;
@@ -224,7 +230,10 @@ impl Directory {
             cluster: known.hello.cluster.clone(),
             tags: known.hello.tags.clone(),
             is_online: known.is_online(now),
-            last_heard: known.heard.map_or(now, |at| now.saturating_sub(at)),
+            last_heard: known
+                .heard
+                .filter(|_| !known.is_foreign)
+                .map_or(now, |at| now.saturating_sub(at)),
             has_jetstream: !known.beat.is_off,
             should_not_lead: known.beat.disk_full || known.beat.disk_hangs || known.beat.has_slow_link,
             level: known.hello.level,

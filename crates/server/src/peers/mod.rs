@@ -52,6 +52,7 @@ use round_trips::OwnLink;
 use schedule::{Course, Seat};
 use sessions::Sessions;
 
+pub(crate) use natterjack_cluster::Peer;
 pub(crate) use paths::Path;
 pub(crate) use upgrade::Identity;
 
@@ -62,43 +63,7 @@ const GREETING_MAX: Duration = Duration::from_secs(15);
 /// Requests that one group answers at a time.
 const GROUP_CALLS_MAX: usize = 16;
 /// Protocol level that this version understands.
-const LEVEL: u32 = LEVEL_OWN_COPIES;
-/// Level from which servers compare the streams that they bring into a cluster.
-pub(crate) const LEVEL_OWN_COPIES: u32 = 3;
-/// Level from which servers know groups of consumers, and deletions of consumers in the list of streams.
-pub(crate) const LEVEL_CONSUMERS: u32 = 2;
-
-/// Another server with JetStream, or this one.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Peer {
-    /// Its number in groups.
-    pub(crate) id: ServerId,
-    /// Its name.
-    pub(crate) name: String,
-    /// Name of its cluster.
-    pub(crate) cluster: String,
-    /// Tags it is configured with.
-    pub(crate) tags: Vec<String>,
-    /// Whether it was heard recently.
-    pub(crate) is_online: bool,
-    /// How long ago it was heard last; zero for this server.
-    pub(crate) last_heard: Duration,
-    /// Whether its JetStream is on.
-    pub(crate) has_jetstream: bool,
-    /// Whether its disk is full or hangs, or its link is slow.
-    pub(crate) should_not_lead: bool,
-    /// Accounts whose streams others are to lead, because their hub is out of its reach.
-    pub(crate) lost_hubs: BTreeSet<String>,
-    /// Protocol level that it understands; 0 if it was never heard.
-    pub(crate) level: u32,
-}
-
-impl Peer {
-    /// Whether it is known to run a version below protocol `level`.
-    pub(crate) fn is_before(&self, level: u32) -> bool {
-        (1..level).contains(&self.level)
-    }
-}
+const LEVEL: u32 = natterjack_cluster::LEVEL_RECOVERY;
 
 /// An account has lost a hub on this server, for as long as this is held.
 #[derive(Debug)]
@@ -345,6 +310,11 @@ impl Peers {
         server == self.me || self.directory.lock().is_online(server, self.now())
     }
 
+    /// Whether another `server` is online, and its last heartbeat said that it leads `group`.
+    pub(crate) fn claims_lead(&self, server: ServerId, group: u64) -> bool {
+        self.directory.lock().claims_lead(server, group, self.now())
+    }
+
     /// Announces that this server was removed from the cluster, so that no leader takes it in before it restarts. Returns `true`
     /// the first time.
     pub(crate) fn set_removed(&self) -> bool {
@@ -462,13 +432,9 @@ impl Peers {
         }
     }
 
-    /// Has `member` answer requests for `group` and take part in elections, until the handle is dropped.
-    pub(crate) fn host(self: &Arc<Self>, group: u64, member: Arc<Member>) -> Hosted {
-        self.host_after(group, member, Duration::ZERO)
-    }
-
-    /// The same for a member that starts no election before `delay` is over.
-    pub(crate) fn host_after(self: &Arc<Self>, group: u64, member: Arc<Member>, delay: Duration) -> Hosted {
+    /// Lets `member` answer requests for `group` and take part in elections, until the handle is dropped. It starts no election
+    /// before `delay` is over.
+    pub(crate) fn host(self: &Arc<Self>, group: u64, member: Arc<Member>, delay: Duration) -> Hosted {
         let seat = Arc::new(Seat {
             group,
             campaigns_from: self.now() + delay,

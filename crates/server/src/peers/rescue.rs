@@ -8,21 +8,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use natterjack_cluster::quorum;
-use natterjack_raft::member::{Heard, Members, ServerId, agree_for_lost, report_lost};
+use natterjack_cluster::membership::quorum::{self, LOST_AFTER, Losses, RESCUE_TIMEOUT};
+use natterjack_raft::member::{Heard, Members, ServerId};
 
 use super::Peers;
-
-/// A rescue ends after this long at the latest.
-const RESCUE_MAX: Duration = Duration::from_secs(5 * 60);
-
-/// Silence after which a removed server counts as lost. One that still runs hands its replicas over.
-const LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Peers {
     /// Has groups go on without servers that are away.
     pub(crate) fn rescue(&self) {
-        let until = self.now() + RESCUE_MAX;
+        let until = self.now() + RESCUE_TIMEOUT;
         self.rescue_until.store(
             u64::try_from(until.as_millis()).unwrap_or(u64::MAX),
             Ordering::Release,
@@ -74,26 +68,21 @@ impl Peers {
         silent
     }
 
-    /// Silent servers that were removed from the cluster.
-    pub(crate) fn lost(&self) -> Arc<BTreeSet<ServerId>> {
-        self.lost.load_full()
-    }
-
+    /// Names the silent servers that were removed from the cluster.
     pub(crate) fn set_lost(&self, lost: BTreeSet<ServerId>) {
         self.lost.store(Arc::new(lost));
     }
 
-    /// Voters of a group that count as agreeing.
-    fn stand_ins(&self, members: &Members) -> BTreeSet<ServerId> {
-        if self.is_rescuing() {
-            return quorum::in_rescue(members, &self.there());
-        }
-        let lost = self.lost.load();
-        let offline = lost
-            .iter()
-            .copied()
-            .filter(|id| members.is_voter(*id) && !self.is_online(*id));
-        quorum::after_removal(members, &offline.collect())
+    /// Calls `read` if any server may count as lost.
+    fn with_losses<T>(&self, read: impl FnOnce(Losses<'_>) -> T) -> Option<T> {
+        let (is_rescuing, removed) = (self.is_rescuing(), self.lost.load());
+        (is_rescuing || !removed.is_empty()).then(|| {
+            read(Losses {
+                peers: &self.all(),
+                removed: &removed,
+                is_rescuing,
+            })
+        })
     }
 
     /// Answers `request` of `group` in place of server `to`, if that is lost.
@@ -107,18 +96,13 @@ impl Peers {
             return None;
         }
         let seat = self.seats.lock().get(&group).cloned()?;
-        if self.stand_ins(&seat.member.status().members).contains(&to) {
-            return Some(agree_for_lost(request.clone()));
-        }
-        report_lost(request.clone()).map(Ok)
+        self.with_losses(|losses| losses.answer(to, group, &seat.member.status().members, request))?
     }
 
-    /// Has elections take servers that count as agreeing for ones that are there.
-    pub(super) fn stand_in(&self, members: &Members, heard: &mut BTreeMap<ServerId, Heard>) {
-        for id in self.stand_ins(members) {
-            let heard = heard.entry(id).or_default();
-            heard.at = self.now();
-            (heard.refuses, heard.leads) = (false, false);
+    /// Makes the elections of `group` take servers that count as agreeing for online ones.
+    pub(super) fn stand_in(&self, group: u64, members: &Members, heard: &mut BTreeMap<ServerId, Heard>) {
+        if self.is_rescuing() || self.lost.load().iter().any(|id| members.is_voter(*id)) {
+            self.with_losses(|losses| losses.add_stand_ins(group, members, heard, self.now()));
         }
     }
 

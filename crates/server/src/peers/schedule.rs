@@ -89,7 +89,7 @@ fn round(peers: &Peers, is_turn: impl Fn(u64) -> bool) -> Vec<u64> {
             let status = seat.member.status();
             course.leads = status.leads;
             let mut heard = peers.directory.lock().heard(&status.members, seat.group);
-            peers.stand_in(&status.members, &mut heard);
+            peers.stand_in(seat.group, &status.members, &mut heard);
             campaigns -= usize::from(course.elections.is_campaigning());
             let ahead = if seat.group == URGENT { 0 } else { campaigns };
             course.elections.set_campaigns(ahead);

@@ -179,7 +179,7 @@ impl Node {
         let member = Member::start(start, log, peers.transport(7), Box::new(tell));
         let member = Arc::new(member.await.unwrap());
         Self {
-            _hosted: peers.host(7, Arc::clone(&member)),
+            _hosted: peers.host(7, Arc::clone(&member), Duration::ZERO),
             peers,
             member,
             told,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Held;
 
-/// A group and a consumer of its stream.
+/// A stream and one of its consumers.
 type Key = (u64, String);
 
 #[derive(Debug, Default)]
@@ -13,8 +13,26 @@ struct Consumer {
     delivered: BTreeSet<u64>,
     /// Acknowledgements that clients sent.
     sent: BTreeSet<u64>,
-    /// Terms in which they were confirmed.
-    confirmed: BTreeMap<u64, u64>,
+    /// The progress of the server that confirmed each.
+    confirmed: BTreeMap<u64, Progress>,
+    /// Whether its own group may have lost acknowledgements, as it does when it loses a server.
+    may_repeat: bool,
+}
+
+/// How far a server has applied the log of a stream, and that of its consumer's own group with this token.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub(crate) stream: u64,
+    pub(crate) own: Option<(u32, u64)>,
+}
+
+impl Progress {
+    fn includes(self, other: Self) -> bool {
+        match self.own.zip(other.own) {
+            Some((own, other)) if own.0 == other.0 => own.1 >= other.1,
+            _ => self.stream >= other.stream,
+        }
+    }
 }
 
 /// Deliveries of all consumers.
@@ -22,31 +40,37 @@ struct Consumer {
 pub(crate) struct Deliveries(BTreeMap<Key, Consumer>);
 
 impl Deliveries {
-    fn consumer(&mut self, group: u64, name: &str) -> &mut Consumer {
-        self.0.entry((group, name.to_owned())).or_default()
+    fn consumer(&mut self, stream: u64, name: &str) -> &mut Consumer {
+        self.0.entry((stream, name.to_owned())).or_default()
     }
 
-    /// Notes that the leader of `term` delivers `seq`. A former leader that does not know of its successor yet may deliver
-    /// again.
-    pub(crate) fn delivered(&mut self, group: u64, name: &str, seq: u64, term: u64) -> Held {
-        let consumer = self.consumer(group, name);
+    pub(crate) fn allow_repeats(&mut self, stream: u64, name: &str) {
+        self.consumer(stream, name).may_repeat = true;
+    }
+
+    /// Notes that a server delivers `seq`. One that does not know of its successor yet may deliver again.
+    pub(crate) fn delivered(&mut self, stream: u64, name: &str, seq: u64, progress: Progress) -> Held {
+        let consumer = self.consumer(stream, name);
         consumer.delivered.insert(seq);
         match consumer.confirmed.get(&seq) {
-            Some(confirmed) if *confirmed <= term => Err(format!(
-                "group {group}: consumer {name} delivers {seq} in term {term}, and confirmed in term {confirmed} that it was acknowledged"
+            Some(confirmed) if progress.includes(*confirmed) && !consumer.may_repeat => Err(format!(
+                "stream {stream}: consumer {name} delivers {seq} at {progress:?}, and confirmed its acknowledgement at {confirmed:?}"
             )),
             _ => Ok(()),
         }
     }
 
     /// A client acknowledges `seq`.
-    pub(crate) fn sent(&mut self, group: u64, name: &str, seq: u64) {
-        self.consumer(group, name).sent.insert(seq);
+    pub(crate) fn sent(&mut self, stream: u64, name: &str, seq: u64) {
+        self.consumer(stream, name).sent.insert(seq);
     }
 
-    /// Notes that the leader of `term` confirms the acknowledgement of `seq`.
-    pub(crate) fn confirmed(&mut self, group: u64, name: &str, seq: u64, term: u64) {
-        self.consumer(group, name).confirmed.entry(seq).or_insert(term);
+    /// Notes that a server confirms the acknowledgement of `seq`.
+    pub(crate) fn confirmed(&mut self, stream: u64, name: &str, seq: u64, progress: Progress) {
+        self.consumer(stream, name)
+            .confirmed
+            .entry(seq)
+            .or_insert(progress);
     }
 
     /// Acknowledgements that were confirmed.
@@ -55,24 +79,24 @@ impl Deliveries {
     }
 
     /// Whether all of `consumers` may have acknowledged the message.
-    pub(crate) fn is_used(&self, group: u64, consumers: &[String], seq: u64) -> bool {
+    pub(crate) fn is_used(&self, stream: u64, consumers: &[String], seq: u64) -> bool {
         let is_done = |name: &String| {
-            let consumer = self.0.get(&(group, name.clone()));
+            let consumer = self.0.get(&(stream, name.clone()));
             consumer.is_some_and(|consumer| consumer.sent.contains(&seq))
         };
         consumers.iter().all(is_done)
     }
 
     /// Checks a consumer that has nothing left to deliver. `all` are the messages that it had to deliver.
-    pub(crate) fn is_drained(&mut self, group: u64, name: &str, all: impl Iterator<Item = u64>) -> Held {
-        let consumer = self.consumer(group, name);
+    pub(crate) fn is_drained(&mut self, stream: u64, name: &str, all: impl Iterator<Item = u64>) -> Held {
+        let consumer = self.consumer(stream, name);
         let skipped: Vec<u64> = all.filter(|seq| !consumer.delivered.contains(seq)).collect();
         if skipped.is_empty() {
             return Ok(());
         }
         let some: Vec<_> = skipped.iter().take(10).collect();
         Err(format!(
-            "group {group}: consumer {name} skipped {} messages, among them {some:?}",
+            "stream {stream}: consumer {name} skipped {} messages, among them {some:?}",
             skipped.len()
         ))
     }

@@ -1,5 +1,6 @@
 //! Rules that hold in every run, whatever fails: one file each. The first that is broken ends the run.
 
+pub(crate) mod copies;
 pub(crate) mod deliveries;
 pub(crate) mod digests;
 pub(crate) mod leaders;
@@ -34,6 +35,7 @@ pub(crate) struct Checks {
     pub(crate) votes: Mutex<votes::Votes>,
     pub(crate) messages: Mutex<messages::Messages>,
     pub(crate) deliveries: Mutex<deliveries::Deliveries>,
+    pub(crate) copies: Mutex<copies::Copies>,
     broken: Mutex<Option<String>>,
     is_broken: AtomicBool,
     trace: Mutex<Trace>,
@@ -56,6 +58,18 @@ impl Checks {
         }
     }
 
+    /// The same for a rule on the content of a stream, unless that is forfeited.
+    pub(crate) fn hold_for(&self, stream: u64, held: Held) {
+        if held.is_err() && !self.is_forfeited(stream) {
+            self.hold(held);
+        }
+    }
+
+    /// Whether the operator has destroyed or given up every complete copy of a stream.
+    pub(crate) fn is_forfeited(&self, stream: u64) -> bool {
+        self.copies.lock().forfeited.contains(&stream)
+    }
+
     /// Whether the run can end: a rule is broken.
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
@@ -63,11 +77,6 @@ impl Checks {
 
     pub(crate) fn broken(&self) -> Option<String> {
         self.broken.lock().clone()
-    }
-
-    /// Whether somebody reads the trace.
-    pub(crate) fn keeps_lines(&self) -> bool {
-        self.trace.lock().lines.is_some()
     }
 
     /// Writes a line of the trace.

@@ -60,6 +60,12 @@ impl Votes {
         self.told.retain(|(_, other), _| *other != server);
     }
 
+    /// Notes that a server has got an older disk, and does not know it.
+    pub(crate) fn rolled_back(&mut self, server: ServerId) {
+        self.lost(server);
+        self.given.retain(|((_, other), _), _| *other != server);
+    }
+
     /// The member is gone for good.
     pub(crate) fn forget(&mut self, member: Member) {
         self.told.remove(&member);

@@ -24,7 +24,7 @@ use crate::segment::data::Data;
 use crate::segment::index::{self, SegmentIndex};
 use crate::segment::{HOLE, Offsets, Segment, parse_name, write};
 use crate::store::Context;
-use crate::traits::{Limits, State};
+use crate::traits::{Limits, MsgStore as _, State};
 
 /// Entries of a stream in the journal.
 #[derive(Debug, Default)]
@@ -45,6 +45,9 @@ pub(crate) struct Replay {
 pub(crate) struct MemberReplay {
     /// Whether any entry may be missing, because the log is damaged or was purged.
     pub(crate) lacks_entries: bool,
+    /// Set for the only replica of a stream if its log was purged: without a checkpoint, segments provide the messages before
+    /// this one.
+    pub(crate) rebuild_before: Option<Seq>,
 }
 
 /// A stream that was opened.
@@ -154,7 +157,10 @@ impl StreamLog {
         let Some(checkpoint) = newest else {
             log.remove_runs(&Checkpoint::default())?;
             if let Some(member) = journal.member {
-                log.drop_segments(member.lacks_entries)?;
+                match member.rebuild_before {
+                    Some(end) => log.rebuild(end)?,
+                    None => log.drop_segments(member.lacks_entries)?,
+                }
                 return Ok(Opened {
                     log,
                     checkpoint: None,
@@ -185,6 +191,21 @@ impl StreamLog {
             checkpoint: Some((checkpoint.applied, checkpoint.owner)),
             entries,
         })
+    }
+
+    /// Takes the messages before `end` from segments. The replica's log has those from `end` on, unless that is `u64::MAX`.
+    fn rebuild(&mut self, end: Seq) -> io::Result<()> {
+        self.salvage(Seq(u64::MAX))?;
+        if end <= self.last() {
+            self.truncate(end.previous());
+        } else if end < Seq(u64::MAX) {
+            self.skip_to(end.previous(), self.state.last_ts_ns);
+        }
+        let (dir, count) = (self.dir.display(), self.state.msgs);
+        self.context.damage.note(format!(
+            "{dir}: no usable checkpoint; {count} messages are taken from segments"
+        ));
+        Ok(())
     }
 
     /// Removes the segments of a replica without a checkpoint, whose log replays everything. If that log `lacks_entries`

@@ -37,6 +37,8 @@ pub(crate) struct Found {
     pub(crate) entries: Vec<Waiting>,
     /// Whether some of them are damaged.
     pub(crate) is_damaged: bool,
+    /// Whether segments stand in for the lost checkpoint.
+    pub(crate) is_rebuilt: bool,
 }
 
 /// The log of a replica.

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use natterjack_store::seeded;
+
 use super::super::StreamGroup;
 use super::super::log::started_over;
 use super::seat::{FOUNDER_NS, Role, Seat};
@@ -119,7 +121,10 @@ impl StreamGroup {
             let since = plans.closing.entry(group.token).or_insert(Some(now.mono_ns));
             // Other groups wait for their quorum, and lose nothing.
             let loses_server = is_left || group.closing.is_some_and(|without| without != 0);
-            let is_over = |since: &mut u64| loses_server && now.mono_ns.saturating_sub(*since) >= SEAL_NS;
+            let is_over = |since: &mut u64| {
+                seeded::has("group-unsealed")
+                    || (loses_server && now.mono_ns.saturating_sub(*since) >= SEAL_NS)
+            };
             if since.take_if(is_over).is_some() {
                 plans.propose(*id, group.token, Step::End);
             }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use natterjack_jsapi::consumer::AckPolicy;
-use natterjack_store::{LogId, LogIndex};
+use natterjack_store::{LogId, LogIndex, seeded};
 
 use super::super::log::REPLICA_CHANGES_DELAY_NS;
 use super::{GroupAct, GroupEvent, GroupKey};
@@ -176,7 +176,9 @@ impl Seat {
             Some((&CHANGES, mut rest)) => {
                 let needs = LogIndex(take(&mut rest).unwrap_or(0));
                 self.progress.needs = self.progress.needs.max(needs);
-                self.progress.apply(policy, rest);
+                if self.leads() || !seeded::has("group-changes-ignored") {
+                    self.progress.apply(policy, rest);
+                }
             }
             Some((&SEAL, _)) => {
                 self.progress.is_sealed = true;

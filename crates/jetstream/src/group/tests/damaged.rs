@@ -1,6 +1,9 @@
 //! Consumers at a message that cannot be read.
 
+use natterjack_jsapi::request::MsgGet;
+
 use super::{SECOND, World};
+use crate::direct;
 
 /// A consumer that has got `delivered` of three messages, after a restart that finds the second one damaged.
 fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
@@ -48,4 +51,24 @@ fn without_other_replicas_nothing_waits() {
         let (mut world, id) = damaged(1, delivered);
         assert_eq!(world.pull(id, "2").len(), 2);
     }
+}
+
+#[test]
+fn a_get_tells_a_damaged_message_from_a_missing_one() {
+    let (mut world, _) = damaged(1, 1);
+    let mut status = |seq| {
+        direct::answer(
+            world.group.store(),
+            &MsgGet {
+                seq,
+                ..MsgGet::default()
+            },
+            0,
+        )
+        .err()
+    };
+    assert_eq!(
+        [status(1), status(2), status(9)],
+        [None, Some("500 Message Is Damaged"), Some(direct::NOT_FOUND)]
+    );
 }

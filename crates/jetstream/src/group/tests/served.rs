@@ -143,3 +143,21 @@ fn late_reports_are_void() {
     pair.agree("after a late report");
     pair.end();
 }
+
+#[test]
+fn unreported_acks_are_not_confirmed_when_the_consumer_comes_back() {
+    let mut pair = served_by_follower(Retention::Limits);
+    pair.publish("s.a", None);
+    pair.publish("s.a", None);
+    pair.settle();
+    let (came, now) = (pull(&mut pair, 2), pair.now);
+    ack(&mut pair, &came[0], b"told");
+    let follower = &mut pair.replicas[1];
+    let _lost = follower.group.take_report(now, &mut follower.fx).unwrap();
+    ack(&mut pair, &came[1], b"told");
+    pair.hand_over("c", 1);
+    pair.settle();
+    assert_eq!(pull(&mut pair, 2).len(), 2);
+    assert!(pair.replicas[1].fx.sent.iter().all(|(to, _)| to != "told"));
+    pair.end();
+}

@@ -7,7 +7,7 @@ use natterjack_jsapi::json;
 use natterjack_jsapi::stream::StreamConfig;
 
 use super::super::{TemplateOf, put_template, take_template, take_text};
-use super::{Assigned, VERSION, put_members, take_members};
+use super::{Assigned, VERSION, durables, put_members, take_members};
 use crate::consumer::{put, put_bytes, take, take_bytes};
 
 /// An entry of the meta group's log.
@@ -67,6 +67,26 @@ pub enum Entry {
         /// Its name.
         name: String,
     },
+    /// A stream of which no server has a copy gets a new group, so that a copy that turns up later is never mixed with it.
+    #[doc(hidden)]
+    Recreate {
+        /// Its old group.
+        group: u64,
+        /// Void unless this is still [`Assigned::placed`].
+        placed: u64,
+        /// Its servers.
+        members: BTreeSet<u64>,
+        /// The one that forms the group.
+        preferred: u64,
+    },
+    /// Durable consumers of a stream with one replica have changed.
+    #[doc(hidden)]
+    Durables {
+        /// Its group.
+        group: u64,
+        /// Names with their configurations as JSON; none for a deleted consumer.
+        changes: Vec<(String, Option<String>)>,
+    },
 }
 
 /// Outcome of an entry.
@@ -88,6 +108,8 @@ impl Entry {
             | Self::Return { group }
             | Self::Doom { group, .. }
             | Self::Bury { group, .. }
+            | Self::Recreate { group, .. }
+            | Self::Durables { group, .. }
             | Self::Delete { group } => Some(*group),
             Self::Create(_) | Self::CreateTemplate(_) | Self::DeleteTemplate { .. } => None,
         }
@@ -139,6 +161,18 @@ impl Entry {
                 put(&mut out, *group);
                 put_bytes(&mut out, consumer.as_bytes());
             }
+            Self::Durables { group, changes } => return durables::as_tombstone(*group, changes).encode(),
+            Self::Recreate {
+                group,
+                placed,
+                members,
+                preferred,
+            } => {
+                out.push(10);
+                put(&mut out, *group);
+                put(&mut out, *placed);
+                put_members(&mut out, members, *preferred);
+            }
             Self::Bury { group, upto } => {
                 out.push(9);
                 put(&mut out, *group);
@@ -176,14 +210,21 @@ impl Entry {
                 name: take_text(rest)?,
             },
             [VERSION, 7] => Self::Return { group: take(rest)? },
-            [VERSION, 8] => Self::Doom {
-                group: take(rest)?,
-                consumer: take_text(rest)?,
-            },
+            [VERSION, 8] => durables::entry(take(rest)?, take_text(rest)?)?,
             [VERSION, 9] => Self::Bury {
                 group: take(rest)?,
                 upto: take(rest)?,
             },
+            [VERSION, 10] => {
+                let (group, placed) = (take(rest)?, take(rest)?);
+                let (members, preferred) = take_members(rest)?;
+                Self::Recreate {
+                    group,
+                    placed,
+                    members,
+                    preferred,
+                }
+            }
             _ => return None,
         })
     }

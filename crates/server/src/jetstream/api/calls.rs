@@ -1,5 +1,6 @@
 //! Common parts of API calls: their stream and the form of their requests.
 
+pub(super) use natterjack_cluster::api::stream_of;
 use natterjack_jetstream::Form;
 use natterjack_jsapi::consumer::CreateRequest;
 use natterjack_jsapi::request::Pause;
@@ -113,26 +114,6 @@ impl StreamCall {
     /// Whether the call is about a single message.
     pub(super) const fn is_of_message(&self) -> bool {
         matches!(self, Self::GetMessage | Self::DeleteMessage)
-    }
-}
-
-/// Stream of a call.
-pub(super) const fn stream_of<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
-    match *call {
-        ApiCall::StreamInfo { stream }
-        | ApiCall::StreamPurge { stream }
-        | ApiCall::StreamMsgGet { stream }
-        | ApiCall::StreamMsgDelete { stream }
-        | ApiCall::ConsumerCreate { stream, .. }
-        | ApiCall::ConsumerDurableCreate { stream, .. }
-        | ApiCall::ConsumerNames { stream }
-        | ApiCall::ConsumerList { stream }
-        | ApiCall::ConsumerInfo { stream, .. }
-        | ApiCall::ConsumerDelete { stream, .. }
-        | ApiCall::ConsumerPause { stream, .. }
-        | ApiCall::ConsumerUnpin { stream, .. }
-        | ApiCall::ConsumerReset { stream, .. } => Some(stream),
-        _ => None,
     }
 }
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use natterjack_cluster::assignment::{moves, placement, servers_of};
+use natterjack_cluster::rpc::await_leader;
 use natterjack_jetstream::allowance::Used;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jetstream::stream::{Create, check_create, check_update};
@@ -19,12 +21,11 @@ use natterjack_raft::member::ServerId;
 use natterjack_subject::collides;
 use tokio::time::timeout;
 
-use super::groups::is_move;
 use super::list::{STREAMS_MAX, page};
 use super::{ApiTask, Request, audit, consumer, encode_error};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{Changed, MetaGroup, Question, Uses};
+use crate::jetstream::meta::{Changed, MetaGroup, Uses, requests};
 use crate::jetstream::stream::Stream;
 use crate::router::sub::Target;
 use crate::spawn::aside;
@@ -142,16 +143,14 @@ impl Later {
     /// Has the stream's leader answer, once it has applied entry `index` of the meta group. As on nats-server, nobody
     /// answers without a leader.
     async fn served(self, assigned: Arc<Assigned>, index: u64, change: Changed) {
-        let question = Question::Served {
+        let question = requests::SendInfo {
             account: self.account.account.name.to_string(),
             reply: String::from_utf8_lossy(&self.request.reply).into_owned(),
             group: assigned.group,
             index,
             change,
         };
-        let told = self
-            .group
-            .await_leader::<String>(&assigned, &question, LEADER_MAX);
+        let told = await_leader(&*self.group, &assigned, &question, LEADER_MAX);
         let Some(text) = told.await else {
             let name = &assigned.config.name;
             return tracing::warn!("Stream {name:?} has no leader yet: its request stays without an answer");
@@ -164,7 +163,7 @@ impl Later {
     /// Returns a moving stream to its previous servers.
     async fn cancel_move(self, name: &str) -> Result<(), ApiError> {
         let assigned = listed(&self.account, &self.group, name)?;
-        let index = self.group.cancel_move(&assigned).await?;
+        let index = moves::cancel(&*self.group, &assigned).await?;
         let assigned = listed(&self.account, &self.group, name)?;
         tokio::spawn(self.served(assigned, index, Changed::Returned));
         Ok(())
@@ -172,14 +171,14 @@ impl Later {
 
     /// Answers once all reachable servers have removed their replicas.
     async fn gone(self, assigned: Arc<Assigned>, index: u64) {
-        let question = Question::Gone {
+        let question = requests::AwaitDeleted {
             group: assigned.group,
             index,
         };
         let asked = assigned
             .members
             .iter()
-            .map(|server| self.group.ask::<bool>(*server, &question));
+            .map(|server| self.group.ask(*server, &question));
         let _gone = join_all(asked).await;
         self.succeed();
     }
@@ -188,14 +187,14 @@ impl Later {
     async fn list(self, at: Page, streams: Vec<Arc<Assigned>>) {
         let mut by_server: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for assigned in &streams {
-            for server in self.group.servers_of(assigned) {
+            for server in servers_of(&*self.group, assigned) {
                 by_server.entry(server).or_default().push(assigned.group);
             }
         }
         let group = &self.group;
         let asked = by_server.into_iter().map(|(server, groups)| async move {
-            let question = Question::Infos { groups };
-            let infos = group.ask::<Vec<(u64, String)>>(server, &question);
+            let question = requests::StreamInfos { groups };
+            let infos = group.ask(server, &question);
             timeout(GATHER, infos).await.ok().flatten().unwrap_or_default()
         });
         let mut infos: BTreeMap<u64, String> = join_all(asked).await.into_iter().flatten().collect();
@@ -217,13 +216,11 @@ impl Later {
 
     /// Answers with the account's usage on all servers.
     async fn info(self) {
-        let question = Question::Uses {
+        let question = requests::AccountUsage {
             account: self.account.account.name.to_string(),
         };
         let peers = self.group.peers.all();
-        let asked = peers
-            .iter()
-            .map(|peer| self.group.ask::<Uses>(peer.id, &question));
+        let asked = peers.iter().map(|peer| self.group.ask(peer.id, &question));
         let uses: Vec<Uses> = join_all(asked).await.into_iter().flatten().collect();
         let mut out = Vec::new();
         response::record(&mut out, self.kind, &self.sum(&uses));
@@ -336,10 +333,13 @@ impl ApiTask {
                 return Ok(());
             }
         };
-        let members = later
-            .group
-            .choose_near(request.cluster.as_deref(), later.requesters_server(), &config)
-            .await?;
+        let members = placement::choose_near(
+            &*later.group,
+            request.cluster.as_deref(),
+            later.requesters_server(),
+            &config,
+        )
+        .await?;
         let account = &self.account.account.name;
         let assigned = Assigned::new(account, clock::wall(), config, &members);
         let entry = Entry::Create(Box::new(assigned));
@@ -366,25 +366,7 @@ impl ApiTask {
         let assigned = self.stream_of_list(&later.group, name)?;
         // First, since a refused update must leave the stream on its servers.
         later.group.check_with_leader(&assigned, &config).await?;
-        let is_moved = is_move(&assigned, &config);
-        if !is_moved {
-            later.group.check_growth(&assigned, &config).await?;
-        }
-        // Between the two entries of a scale-down, the stream seems to lack replicas.
-        let no_repairs = later.group.assigning.read().await;
-        // A stream may have too few replicas after servers were removed without a replacement.
-        let is_short = usize::try_from(config.num_replicas).is_ok_and(|all| all > assigned.members.len());
-        if is_short || config.num_replicas != assigned.config.num_replicas || is_moved {
-            let cluster = later.request.cluster.as_deref();
-            later.group.move_stream(&assigned, &config, cluster).await?;
-        }
-        let entry = Entry::Configure {
-            group: assigned.group,
-            seen: assigned.version,
-            config: Box::new(config),
-        };
-        let index = later.group.commit(&entry, errors::CLUSTER_NOT_AVAIL).await?;
-        drop(no_repairs);
+        let index = moves::update(&*later.group, &assigned, config, request.cluster.as_deref()).await?;
         let assigned = self.stream_of_list(&later.group, name)?;
         audit::stream_action(&mut self.wire, &self.account, name, "UPDATED", "modify");
         tokio::spawn(later.served(assigned, index, Changed::Updated));

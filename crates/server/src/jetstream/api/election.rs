@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use natterjack_cluster::api::{is_for_meta_leader, is_unknown, stream_led};
 use natterjack_jsapi::{ApiCall, errors};
 use natterjack_raft::member::Status;
 
 use super::calls::steps_down;
-use super::speaks::{is_of_list, is_unknown, led};
 use super::{ApiTask, Request};
 use crate::clock;
 use crate::jetstream::meta::MetaGroup;
@@ -44,7 +44,11 @@ impl ApiTask {
             let is_other = |id| id != meta.peers.me() && meta.peers.is_online(id);
             !status.leader.is_some_and(is_other)
         };
-        let stream = if is_of_list(call) { None } else { Some(led(call)?) };
+        let stream = if is_for_meta_leader(call) {
+            None
+        } else {
+            Some(stream_led(call)?)
+        };
         let account = &self.account.account.name;
         let group = stream.and_then(|name| meta.read(|registry| Some(registry.stream(account, name)?.group)));
         let Some(group) = group else {

@@ -2,24 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use natterjack_cluster::repair::Repair;
-use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_cluster::assignment::moves;
+use natterjack_cluster::rpc::await_leader;
+use natterjack_jetstream::meta::Assigned;
 use natterjack_jsapi::request::{Move, RemovePeer, StepDown};
 use natterjack_jsapi::response;
-use natterjack_jsapi::stream::StreamConfig;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 use super::clustered::{LEADER_MAX, Later, listed};
 use super::{ApiTask, Request};
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{Changed, MetaGroup, Question, consumer_servers, copies};
+use crate::jetstream::meta::{Changed, MetaGroup, consumer_servers, copies, requests};
 use crate::jetstream::stream::Stream;
 use crate::jetstream::stream_task::ServedBy;
-
-/// Longest wait for the members of a stream's group.
-const VOTERS_MAX: Duration = Duration::from_secs(2);
 
 impl ApiTask {
     /// Answers calls that change a stream's leader or servers; returns `false` for other calls.
@@ -230,106 +226,10 @@ async fn remove_peer(account: &JsAccount, group: &MetaGroup, peer: &str, name: &
     let assigned = listed(account, group, name)?;
     let gone = group.server(peer).filter(|id| assigned.members.contains(id));
     let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
-    let replaced = group.replace_server(&assigned, gone, false).await;
-    replaced.map_err(|error| {
-        if error == errors::CLUSTER_NOT_AVAIL {
-            error
-        } else {
-            errors::PEER_REMAP
-        }
-    })
-}
-
-/// Servers of a stream except `gone`.
-fn rest(assigned: &Assigned, gone: u64) -> Vec<u64> {
-    let members = assigned.members.iter().copied();
-    members.filter(|id| *id != gone).collect()
-}
-
-/// Whether the update to `config` moves a stream. One that only drops its placement stays where it is.
-pub(super) fn is_move(assigned: &Assigned, config: &StreamConfig) -> bool {
-    config.placement.is_some() && config.placement != assigned.config.placement
+    moves::remove_peer(group, &assigned, gone).await
 }
 
 impl MetaGroup {
-    /// Moves a stream to other servers if its new configuration asks for that; `cluster` is that of the requester.
-    pub(super) async fn move_stream(
-        &self,
-        assigned: &Assigned,
-        config: &StreamConfig,
-        cluster: Option<&str>,
-    ) -> Result<(), ApiError> {
-        let is_moved = is_move(assigned, config);
-        if self.is_moving(assigned).await {
-            return Err(if is_moved {
-                errors::STREAM_MOVE_IN_PROGRESS
-            } else {
-                errors::STREAM_RECONFIGURE_IN_PROGRESS
-            });
-        }
-        if is_moved && config.num_replicas != assigned.config.num_replicas {
-            return Err(errors::STREAM_MOVE_AND_SCALE);
-        }
-        let members = if is_moved {
-            self.choose_near(cluster, None, config).await?
-        } else {
-            let leader = self.stream_leader(assigned).await;
-            let mut keep = self.by_use(assigned, leader.map_or(assigned.preferred, |(id, _)| id));
-            keep.truncate(usize::try_from(config.num_replicas).unwrap_or(1));
-            self.choose(config, &keep, &[]).await?
-        };
-        self.place_on(assigned, &members).await
-    }
-
-    /// Whether a stream's group still differs from the servers in the meta group.
-    async fn is_moving(&self, assigned: &Assigned) -> bool {
-        if self.read(|registry| registry.origin(assigned.group).is_none()) || self.is_away(assigned) {
-            return false;
-        }
-        let question = Question::Voters {
-            group: assigned.group,
-        };
-        // A move may begin with a new leader.
-        let members: Option<BTreeSet<u64>> = self.await_leader(assigned, &question, VOTERS_MAX).await;
-        members.is_some_and(|members| members != assigned.members)
-    }
-
-    /// Cancels a move or change of replicas in progress: the stream returns to its previous servers. Gives the entry's
-    /// index.
-    ///
-    /// # Errors
-    /// 10129 when nothing is, 10008 when nobody decides.
-    pub(super) async fn cancel_move(&self, assigned: &Assigned) -> Result<u64, ApiError> {
-        let none = errors::STREAM_RECONFIGURE_NOT_IN_PROGRESS;
-        if !self.is_moving(assigned).await {
-            return Err(none);
-        }
-        let back = Entry::Return {
-            group: assigned.group,
-        };
-        let _no_repairs = self.assigning.read().await;
-        self.commit(&back, none).await
-    }
-
-    /// Replaces the server `gone` of a stream by another one, or with `may_shrink` by none.
-    async fn replace_server(&self, assigned: &Assigned, gone: u64, may_shrink: bool) -> Result<(), ApiError> {
-        let survey = self.survey(assigned).await;
-        let stay = rest(assigned, gone);
-        // After a move to all new servers, the previous ones may still have the only copies.
-        if survey.previous.is_disjoint(&assigned.members) {
-            match survey.repair() {
-                Repair::CancelMove => return self.abandon_move(assigned).await,
-                Repair::Wait => return Err(errors::STREAM_MOVE_IN_PROGRESS),
-                _ => {}
-            }
-        }
-        let members = match self.choose(&assigned.config, &stay, &[gone]).await {
-            Err(_) if may_shrink && !stay.is_empty() => stay,
-            chosen => chosen?,
-        };
-        self.place_on(assigned, &members).await
-    }
-
     /// Replaces the server that `wanted` names, or else the first one, in a stream. Without a replacement in its
     /// cluster the whole stream goes to another one.
     ///
@@ -342,19 +242,7 @@ impl MetaGroup {
             self.server_to_leave(wanted)
         };
         let server = server.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)?;
-        if !assigned.members.contains(&server) {
-            return Err(errors::CLUSTER_PEER_NOT_MEMBER);
-        }
-        if self.is_moving(assigned).await {
-            return Err(errors::STREAM_MOVE_IN_PROGRESS);
-        }
-        // The tags count for this move only.
-        let mut config = assigned.config.clone();
-        let placement = config.placement.get_or_insert_default();
-        placement.tags.extend_from_slice(&wanted.tags);
-        let stay = rest(assigned, server);
-        let members = self.choose_for_move(&config, &stay, server).await?;
-        self.place_on(assigned, &members).await
+        moves::move_off(self, assigned, server, &wanted.tags).await
     }
 
     /// The server that a move names, if it is in the cluster and domain that the move names too.
@@ -375,45 +263,14 @@ impl MetaGroup {
     pub(super) async fn info_after(&self, group: u64, change: Changed) -> Result<String, ApiError> {
         let assigned = self.read(|registry| registry.group(group).cloned());
         let assigned = assigned.ok_or(errors::STREAM_NOT_FOUND)?;
-        let question = Question::Served {
+        let question = requests::SendInfo {
             account: assigned.account.clone(),
             reply: String::new(),
             group,
             index: assigned.version.max(assigned.placed),
             change,
         };
-        let told = self.await_leader(&assigned, &question, LEADER_MAX).await;
+        let told = await_leader(self, &assigned, &question, LEADER_MAX).await;
         told.ok_or(errors::CLUSTER_NOT_AVAIL)
-    }
-
-    /// Moves all streams off a server. Those without a replacement get fewer replicas; the last replica stays.
-    ///
-    /// # Errors
-    /// 10008 when nobody decides.
-    pub(in crate::jetstream) async fn evacuate(&self, server: u64) -> Result<(), ApiError> {
-        let _offline = self.ask::<bool>(server, &Question::Evacuated).await;
-        let _no_repairs = self.assigning.read().await;
-        let held: Vec<Arc<Assigned>> = self.read(|registry| {
-            let held = registry.streams().filter(|a| a.members.contains(&server));
-            held.cloned().collect()
-        });
-        for assigned in held {
-            match self.replace_server(&assigned, server, true).await {
-                Err(error) if error == errors::CLUSTER_NOT_AVAIL => return Err(error),
-                _ => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Assigns a stream to `members` in the meta group; the first is to lead.
-    ///
-    /// # Errors
-    /// 10008 when nobody decides.
-    async fn place_on(&self, assigned: &Assigned, members: &[u64]) -> Result<(), ApiError> {
-        let _no_repairs = self.assigning.read().await;
-        self.commit(&assigned.placed_on(members), errors::STREAM_NOT_FOUND)
-            .await
-            .map(drop)
     }
 }

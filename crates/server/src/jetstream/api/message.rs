@@ -32,7 +32,13 @@ impl Asked {
 
     fn find_message(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let wanted = wanted_message(&self.request, self.account.strict())?;
-        let found = direct::find(task.group.store(), &wanted).ok_or(errors::NO_MESSAGE_FOUND)?;
+        let found = match direct::find(task.group.store(), &wanted) {
+            Some(found) => found,
+            None if direct::is_damaged(task.group.store(), &wanted) => {
+                return Err(errors::stream_general("message is damaged"));
+            }
+            None => return Err(errors::NO_MESSAGE_FOUND),
+        };
         let message = StoredMessage {
             subject: found.subject(),
             seq: found.seq().0,

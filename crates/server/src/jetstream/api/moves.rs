@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use natterjack_cluster::assignment::moves;
 use natterjack_jsapi::request::Move;
 use natterjack_jsapi::{ApiError, errors};
 
@@ -62,7 +63,7 @@ impl<'a> MoveCall<'a> {
     ) -> Result<u64, ApiError> {
         if self.cancels {
             let assigned = group.stream_to_move(self.account, self.stream)?;
-            group.cancel_move(&assigned).await?;
+            moves::cancel(group, &assigned).await?;
             return Ok(assigned.group);
         }
         let wanted: Move = request.parse("JSApiMetaServerStreamMoveRequest", strict)?;

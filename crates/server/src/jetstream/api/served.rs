@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::{Asked, Request, audit};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{ConsumerRequest, MetaGroup, Question};
+use crate::jetstream::meta::{ConsumerRequest, MetaGroup, requests};
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
 
 /// Longest wait for another server's answer.
@@ -88,7 +88,7 @@ impl Asked {
         };
         let applied = task.group.applied().0;
         let consumers = task.group.consumers();
-        let question = Question::Consumer(ConsumerRequest {
+        let question = ConsumerRequest {
             group: number,
             applied,
             consumer: consumers.get(id).map(|c| c.name().to_owned()).unwrap_or_default(),
@@ -96,10 +96,10 @@ impl Asked {
                 self.request.rest.clone(),
                 String::from_utf8_lossy(&self.request.body).into_owned(),
             ),
-        });
+        };
         let stream = Arc::clone(&task.stream);
         tokio::spawn(async move {
-            let answer = timeout(PATIENCE, group.ask::<Option<String>>(server, &question)).await;
+            let answer = timeout(PATIENCE, group.ask(server, &question)).await;
             stream.call(move |task| match answer.ok().flatten().flatten() {
                 Some(text) => self.tell(task, &[], text.as_bytes()),
                 None => alone(self, task),
@@ -180,14 +180,14 @@ impl Asked {
             let asked = elsewhere.into_iter().map(|(server, names)| {
                 let (group, question) = (
                     &group,
-                    Question::Consumers {
+                    requests::ConsumerInfos {
                         group: number,
                         names,
                         applied,
                     },
                 );
                 async move {
-                    let infos = group.ask::<Vec<(String, String)>>(server, &question);
+                    let infos = group.ask(server, &question);
                     timeout(PATIENCE, infos).await.ok().flatten().unwrap_or_default()
                 }
             });

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use natterjack_cluster::assignment::moves::evacuate;
+use natterjack_cluster::membership::remove_server;
 use natterjack_jetstream::Effects as _;
 use natterjack_jsapi::request::{Peer, Rescue, StepDown};
 use natterjack_jsapi::response;
@@ -213,14 +215,14 @@ impl ApiTask {
             }
             "SERVER.REMOVE" => {
                 let done = match self.server(group, asked, "JSApiMetaServerRemoveRequest") {
-                    Ok(server) => group.dismiss(server).await,
+                    Ok(server) => remove_server(&**group, server).await,
                     Err(error) => Err(error),
                 };
                 ("meta_server_remove_response", done)
             }
             "SERVER.EVACUATE" => {
                 let done = match self.server(group, asked, "JSApiMetaServerEvacuateRequest") {
-                    Ok(server) => group.evacuate(server).await,
+                    Ok(server) => evacuate(&**group, server).await,
                     Err(error) => Err(error),
                 };
                 ("meta_server_evacuate_response", done)
@@ -278,7 +280,7 @@ impl ApiTask {
             |wanted: i64| usize::try_from(wanted).is_ok_and(|wanted| (1..=quorum).contains(&wanted));
         let refusal = match self.read::<Rescue>(asked, "JSApiMetaRescueRequest") {
             Err(error) => Some(error),
-            // With a new disk it knows no members, and the others may need its vote.
+            // A server with a new disk knows no members, and the others may need its vote.
             Ok(wanted) if status.doubts && status.leader.is_none() && wanted.quorum_needed > 0 => None,
             Ok(_) if !members.is_voter(group.peers.me()) => refuse("raft: not a voting member"),
             Ok(wanted) if !is_lower(wanted.quorum_needed) => {

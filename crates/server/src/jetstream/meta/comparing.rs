@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::group::MetaGroup;
 use super::held::Replica;
-use super::questions::Question;
+use super::requests;
 
 /// Content of a replica after an entry of its log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +29,8 @@ fn is_odd(mine: Content, others: &[Content], replicas: usize) -> bool {
 pub(super) async fn compare(group: &MetaGroup, number: u64, replica: &Replica) {
     let members = replica.stream.replicas().members.all();
     let others = members.iter().filter(|id| **id != group.peers.me());
-    let question = Question::Content { group: number };
-    let answers = others.map(|id| group.ask::<Option<Content>>(*id, &question));
+    let question = requests::ReplicaContent { group: number };
+    let answers = others.map(|id| group.ask(*id, &question));
     let others: Vec<Content> = join_all(answers).await.into_iter().flatten().flatten().collect();
     let Some(mine) = replica.content().await else {
         return;

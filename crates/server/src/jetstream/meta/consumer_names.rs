@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::group::MetaGroup;
-use super::questions::Question;
+use super::requests;
 use crate::clock;
 
 /// Between two rounds of noting and fetching.
@@ -39,7 +39,7 @@ pub(crate) struct Cursor {
 
 /// Streams whose consumers have changed since a [`Cursor`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct News {
+pub(crate) struct News {
     upto: Cursor,
     /// Groups with their names; `None` if these exceed [`BYTES_MAX`].
     streams: Vec<(u64, Option<String>)>,
@@ -166,7 +166,7 @@ impl ConsumerNames {
 }
 
 impl MetaGroup {
-    /// Answers [`Question::ConsumerNames`].
+    /// Answers [`requests::ChangedNames`].
     pub(super) fn news_of_consumers(&self, since: Cursor) -> News {
         let mut news = self.consumer_names.news(since);
         // The notes of a former leader must not replace those of its successor.
@@ -207,7 +207,7 @@ impl MetaGroup {
         let asked = others.into_iter().map(|server| {
             let since = cursors.get(&server).copied().unwrap_or_default();
             async move {
-                let news = self.ask(server, &Question::ConsumerNames { since }).await?;
+                let news = self.ask(server, &requests::ChangedNames { since }).await?;
                 Some((server, self.consumer_names.take_in(news)))
             }
         });
@@ -234,7 +234,7 @@ pub(super) async fn share(group: Weak<MetaGroup>) {
         let Some(group) = group.upgrade() else { return };
         group.note_consumers();
         group.fetch_consumers(&mut cursors).await;
-        let applied = *group.changes().borrow();
+        let applied = group.applied();
         if std::mem::replace(&mut checked, applied) != applied {
             group.forget_consumers(applied);
         }

@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use natterjack_cluster::LEVEL_CONSUMERS;
+use natterjack_cluster::rpc::ask_meta_leader;
 use natterjack_jetstream::meta::{Applied, Entry};
 use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::{ApiError, errors};
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
 use super::group::MetaGroup;
 use super::held::Replica;
-use super::questions::Question;
+use super::requests;
 use crate::clock;
-use crate::peers::LEVEL_CONSUMERS;
 
 /// Pause while this server's list has not followed its leader's.
 const AGAIN: Duration = Duration::from_millis(100);
@@ -29,20 +29,16 @@ impl MetaGroup {
         })
     }
 
-    async fn ask_meta_leader<T: DeserializeOwned>(&self, question: &Question) -> Option<T> {
-        self.ask::<Option<T>>(self.status().leader?, question).await?
-    }
-
     /// Deletes the consumer `name` of stream `group`, which has no leader.
     ///
     /// # Errors
     /// 10014 if it is deleted already, and 10008 when nobody decides.
     pub(in crate::jetstream) async fn doom(&self, group: u64, name: String) -> Result<(), ApiError> {
-        let question = Question::Doom {
+        let question = requests::AddTombstone {
             group,
             consumer: name,
         };
-        match self.ask_meta_leader(&question).await {
+        match ask_meta_leader(self, &question).await {
             Some(true) => Ok(()),
             Some(false) => Err(errors::CONSUMER_NOT_FOUND),
             None => Err(errors::CLUSTER_NOT_AVAIL),
@@ -60,11 +56,11 @@ impl MetaGroup {
         {
             return None;
         }
-        let (_, applied) = self.propose(entry).await.ok()?;
+        let (_, applied) = self.propose(entry).await?;
         Some(applied == Applied::Done)
     }
 
-    /// The answer to [`Question::Doomed`].
+    /// The answer to [`requests::Tombstones`].
     pub(super) fn doomed(&self, group: u64) -> Option<BTreeMap<String, u64>> {
         let doomed = self.read(|registry| registry.doomed(group).cloned());
         self.leads().then(|| doomed.unwrap_or_default())
@@ -73,7 +69,8 @@ impl MetaGroup {
     /// Has the leader `replica` of stream `group` delete its doomed consumers.
     pub(super) async fn bury(&self, group: u64, replica: &Replica) -> Result<(), String> {
         // After a restart this server's list may doom a name that a new consumer has.
-        let doomed: Option<BTreeMap<String, u64>> = self.ask_meta_leader(&Question::Doomed { group }).await;
+        let doomed: Option<BTreeMap<String, u64>> =
+            ask_meta_leader(self, &requests::Tombstones { group }).await;
         let doomed = doomed.unwrap_or_default();
         let upto = doomed.values().max().copied();
         for name in doomed.into_keys() {
@@ -92,7 +89,8 @@ impl MetaGroup {
             }
         }
         if let Some(upto) = upto {
-            let _asked_again: Option<bool> = self.ask_meta_leader(&Question::Bury { group, upto }).await;
+            let _asked_again: Option<bool> =
+                ask_meta_leader(self, &requests::DropTombstones { group, upto }).await;
         }
         clock::pause(AGAIN).await;
         Ok(())

@@ -11,6 +11,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
+use natterjack_cluster::assignment::servers_of;
+use natterjack_cluster::leadership::successors;
+use natterjack_cluster::rpc::{MetaMembers, Voters, await_leader};
 use natterjack_jetstream::consumer::WaitingPulls;
 use natterjack_jsapi::ApiError;
 use natterjack_jsapi::stream::Placement;
@@ -19,8 +22,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::group::MetaGroup;
-use super::leading::successors;
-use super::questions::Question;
+use super::requests;
 use crate::clock;
 use crate::jetstream::services;
 use crate::jetstream::stream::Stream;
@@ -178,7 +180,7 @@ impl MetaGroup {
         stream
             .ask(|task| services::withdraw(&task.stream, &task.wire.lane.account))
             .await;
-        let round_trip = self.ask::<serde::de::IgnoredAny>(next, &Question::Members);
+        let round_trip = self.ask(next, &MetaMembers);
         let _late = timeout(STEP_TIMEOUT, round_trip).await;
         clock::pause(INTEREST_DELAY).await;
         stream.is_draining.store(true, Ordering::Release);
@@ -214,8 +216,7 @@ impl MetaGroup {
         let assigned = group.and_then(|group| self.read(|registry| registry.group(group).cloned()));
         if let Some(assigned) = assigned {
             let group = assigned.group;
-            self.await_leader::<Vec<ServerId>>(&assigned, &Question::Voters { group }, limit)
-                .await;
+            await_leader(self, &assigned, &Voters { group }, limit).await;
         }
     }
 
@@ -241,13 +242,13 @@ impl MetaGroup {
             task.hand_over(id, next)
         });
         if let (Some(false), Some(server)) = (is_begun.await, current) {
-            let question = Question::Yield {
+            let question = requests::YieldConsumer {
                 group,
                 consumer: id,
                 to: next,
             };
             // As on nats-server, success does not promise another leader.
-            let _unanswered = self.ask::<()>(server, &question).await;
+            let _unanswered = self.ask(server, &question).await;
         }
         let replay = |missed| self.request(next, group, HandoverRequest::Replay { consumer: id, missed });
         wait_until(|| replay(Vec::new())).await;
@@ -286,23 +287,23 @@ impl MetaGroup {
         };
         let pulls = Encoded::new(&pulls.encode(clock::now()));
         let request = HandoverRequest::Offer { consumer, pulls };
-        let question = Question::Handover { group, request };
-        let taken = self.await_leader::<bool>(&assigned, &question, OFFER_TIMEOUT);
+        let question = requests::Handover { group, request };
+        let taken = await_leader(self, &assigned, &question, OFFER_TIMEOUT);
         taken.await.is_some()
     }
 
     /// Sends `request` to the other replicas of a stream.
     async fn request_all(&self, group: u64, request: HandoverRequest) {
         let assigned = self.read(|registry| registry.group(group).cloned());
-        let servers = assigned.map(|a| self.servers_of(&a)).into_iter().flatten();
+        let servers = assigned.map(|a| servers_of(self, &a)).into_iter().flatten();
         let others = servers.filter(|id| *id != self.peers.me());
         join_all(others.map(|id| self.request(id, group, request.clone()))).await;
     }
 
     /// Returns whether `server` carried out `request` in time.
     async fn request(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
-        let question = Question::Handover { group, request };
-        let answer = timeout(STEP_TIMEOUT, self.ask::<Option<bool>>(server, &question)).await;
+        let question = requests::Handover { group, request };
+        let answer = timeout(STEP_TIMEOUT, self.ask(server, &question)).await;
         answer.is_ok_and(|answer| answer == Some(Some(true)))
     }
 

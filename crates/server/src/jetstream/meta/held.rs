@@ -5,8 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
+use natterjack_cluster::LocalReplica;
+use natterjack_cluster::driver::ReplicaDriver;
+use natterjack_cluster::runtime::TokioRuntime;
+use natterjack_jetstream::{Now, StreamGroup};
 use natterjack_jsapi::GoTime;
-use natterjack_raft::member::ServerId;
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_raft::Member;
+use natterjack_raft::member::{Lack, ServerId};
 use natterjack_store::{GroupId, LogIndex};
 use parking_lot::Mutex;
 
@@ -101,11 +108,6 @@ impl Replica {
             && !stream.doubts()
     }
 
-    /// Whether damaged messages are to be replaced now.
-    pub(super) fn wants_mending(&self) -> bool {
-        (self.is_damaged() || self.is_odd()) && self.mends_at.is_none_or(|at| at <= Instant::now())
-    }
-
     /// Whether its content differs from that of most other replicas.
     pub(super) fn is_odd(&self) -> bool {
         self.is_odd == Some(true)
@@ -119,6 +121,72 @@ impl Replica {
     /// Since when this server leads.
     pub(crate) fn leads_since(&self) -> Option<GoTime> {
         (self.term > 0).then_some(self.since)
+    }
+}
+
+impl LocalReplica<TokioRuntime> for Replica {
+    fn name(&self) -> (String, String) {
+        (self.account.account.name.to_string(), self.stream.name.clone())
+    }
+
+    fn created(&self) -> GoTime {
+        self.stream.created
+    }
+
+    fn config(&self) -> Arc<StreamConfig> {
+        self.stream.config()
+    }
+
+    fn refused_version(&self) -> u64 {
+        self.refused
+    }
+
+    fn messages(&self) -> u64 {
+        self.stream.state.lock().messages
+    }
+
+    fn is_leader(&self) -> bool {
+        self.leads()
+    }
+
+    fn member(&self) -> Option<Arc<Member>> {
+        self.stream.member()
+    }
+
+    fn lack(&self) -> Option<Lack> {
+        self.stream.lack()
+    }
+
+    fn needs_repair(&self) -> bool {
+        (self.is_damaged() || self.is_odd()) && self.mends_at.is_none_or(|at| at <= Instant::now())
+    }
+
+    fn has_diverged(&self) -> bool {
+        self.is_odd()
+    }
+
+    fn consumer_servers(&self) -> BTreeSet<ServerId> {
+        self.stream
+            .groups
+            .lock()
+            .iter()
+            .flat_map(|group| group.servers.clone())
+            .collect()
+    }
+
+    fn drive<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut ReplicaDriver, &mut StreamGroup, Now) -> T + Send + 'static,
+    ) -> BoxFuture<'_, Option<T>> {
+        Box::pin(async { self.stream.ask(|task| task.drive(work)).await? })
+    }
+
+    fn suspend(&self, lack: Option<Lack>) -> BoxFuture<'_, Option<Arc<Member>>> {
+        Box::pin(async move { self.stream.ask(move |task| task.suspend(lack)).await? })
+    }
+
+    fn resume(&self) {
+        self.stream.call(StreamTask::resume);
     }
 }
 
@@ -153,10 +221,6 @@ impl Held {
         let held = self.0.lock();
         let all = held.by_group.iter();
         all.map(|(group, replica)| (*group, replica.clone())).collect()
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.0.lock().by_group.len()
     }
 
     pub(super) fn put(&self, group: u64, account: &Arc<JsAccount>, stream: Arc<Stream>) {
@@ -229,7 +293,7 @@ impl Held {
     }
 
     /// Some replicas to be compared: those that have changed since they were, and not for a while now.
-    pub(super) fn take_settled(&self) -> Vec<(u64, Replica)> {
+    pub(super) fn take_settled(&self) -> Vec<u64> {
         let held = &mut *self.0.lock();
         if held.to_compare.is_empty() && held.looked.is_none_or(|at| at.elapsed() > SETTLES) {
             held.looked = Some(Instant::now());
@@ -243,9 +307,7 @@ impl Held {
             }
         }
         let count = held.to_compare.len().min(COMPARED_MAX);
-        let groups = held.to_compare.drain(..count);
-        let replica = |group| Some((group, held.by_group.get(&group)?.clone()));
-        groups.filter_map(replica).collect()
+        held.to_compare.drain(..count).collect()
     }
 
     /// Notes that this server speaks for the `groups` without a quorum, and for no others. Gives those whose advisory is due.

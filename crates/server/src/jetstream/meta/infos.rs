@@ -21,9 +21,10 @@ use natterjack_subject::names::name_hash;
 use super::super::account::JsAccount;
 use super::super::stream::Stream;
 use super::super::stream_task::ServedBy;
+use super::durables;
 use super::group::MetaGroup;
 use super::held::Replica;
-use super::questions::{Changed, Uses};
+use super::requests::{Changed, Uses};
 use crate::clock;
 use crate::peers::Peer;
 
@@ -345,6 +346,9 @@ impl MetaGroup {
                     let why = match self.held.get(assigned.group) {
                         None => "stream not found".to_owned(),
                         Some(replica) if replica.stream.lack().is_some() => "stream catching up".to_owned(),
+                        Some(_) if durables::are_missing(registry, assigned.group) => {
+                            "consumers being restored".to_owned()
+                        }
                         Some(replica) => match replica.stream.replicas() {
                             status if status.doubts => "stream catching up".to_owned(),
                             Status {

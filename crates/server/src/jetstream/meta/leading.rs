@@ -1,10 +1,14 @@
-//! The meta leader's work for requests: commits entries, asks leaders of streams, and hands leadership to other servers.
+//! The meta leader's work for requests: asks leaders of streams, and hands leadership to other servers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
-use natterjack_jetstream::meta::{Applied, Assigned, Entry};
+use natterjack_cluster::assignment;
+use natterjack_cluster::leadership::{self, successors};
+use natterjack_cluster::rpc::await_leader;
+use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_jetstream::stream::config::same;
 use natterjack_jsapi::stream::{ApiErrorJson, Placement, StreamConfig};
 use natterjack_jsapi::{ApiError, errors, json};
 use natterjack_raft::Member;
@@ -12,7 +16,7 @@ use natterjack_raft::member::{ServerId, server_key};
 use tokio::time::timeout;
 
 use super::group::MetaGroup;
-use super::questions::Question;
+use super::requests;
 use crate::clock;
 use crate::peers::Peer;
 
@@ -20,24 +24,23 @@ use crate::peers::Peer;
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
 /// Most time that is added to it for the six round trips of a handover.
 const HAND_OVER_TRAVEL_MAX: Duration = Duration::from_secs(7);
+/// Longest time for a stopping server to record its newest durable consumers.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval of checks whether consumers have other leaders.
 const YIELD_LOOK: Duration = Duration::from_millis(10);
 /// Longest wait for the leader of a stream that is to check a configuration.
 const ELECTION: Duration = Duration::from_secs(3);
-/// Longest wait for a commit; then the outcome is unknown.
-const COMMIT: Duration = Duration::from_secs(5);
 
 impl MetaGroup {
-    /// Has the group commit an entry, and gives its index. `void` is the error of an entry whose condition does not hold any
-    /// more.
+    /// The stream that a request asks to move, or to move back.
     ///
     /// # Errors
-    /// `void`, or 10008 when this server does not lead, or not for long.
-    pub(crate) async fn commit(&self, entry: &Entry, void: ApiError) -> Result<u64, ApiError> {
-        match timeout(COMMIT + self.member().answer_delay(), self.propose(entry)).await {
-            Ok(Ok((index, Applied::Done))) => Ok(index),
-            Ok(Ok((_, Applied::Void))) => Err(void),
-            Ok(Err(_)) | Err(_) => Err(errors::CLUSTER_NOT_AVAIL),
+    /// 10035 for an unknown account, 10059 for an unknown stream.
+    pub(crate) fn stream_to_move(&self, account: &str, name: &str) -> Result<Arc<Assigned>, ApiError> {
+        match self.read(|registry| registry.stream(account, name).cloned()) {
+            Some(assigned) => Ok(assigned),
+            None if self.host.accounts().get(account).is_none() => Err(errors::NO_ACCOUNT),
+            None => Err(errors::STREAM_NOT_FOUND),
         }
     }
 
@@ -50,14 +53,24 @@ impl MetaGroup {
         assigned: &Assigned,
         config: &StreamConfig,
     ) -> Result<(), ApiError> {
-        let question = Question::Check {
+        let question = requests::CheckConfig {
             group: assigned.group,
             config: String::from_utf8_lossy(&json::to_vec(config)).into_owned(),
         };
         if self.is_away(assigned) {
             return Err(errors::STREAM_OFFLINE);
         }
-        let verdict = self.await_leader::<String>(assigned, &question, ELECTION).await;
+        // A scale-down gets a stream back that has lost most of its servers, as on nats-server.
+        let unscaled = StreamConfig {
+            num_replicas: assigned.config.num_replicas,
+            ..config.clone()
+        };
+        let lacks_quorum =
+            assigned.members.intersection(&self.peers.there()).count() * 2 <= assigned.members.len();
+        if lacks_quorum && config.num_replicas < unscaled.num_replicas && same(&unscaled, &assigned.config) {
+            return Ok(());
+        }
+        let verdict = await_leader(self, assigned, &question, ELECTION).await;
         let verdict = verdict.ok_or(errors::STREAM_OFFLINE)?;
         if verdict.is_empty() {
             return Ok(());
@@ -76,14 +89,7 @@ impl MetaGroup {
 
     /// Whether all servers of a stream are known to be away.
     pub(crate) fn is_away(&self, assigned: &Assigned) -> bool {
-        !assigned.members.iter().any(|id| self.peers.is_online(*id))
-    }
-
-    /// The servers of a stream by their importance for it: its leader, then those that are online.
-    pub(crate) fn by_use(&self, assigned: &Assigned, leader: ServerId) -> Vec<ServerId> {
-        let mut members: Vec<ServerId> = assigned.members.iter().copied().collect();
-        members.sort_by_key(|id| (!self.peers.is_online(*id), *id != leader, *id));
-        members
+        assignment::is_offline(self, assigned)
     }
 
     /// Hands the leadership of `member`'s group to another server: one that `placement` prefers, or any.
@@ -108,18 +114,7 @@ impl MetaGroup {
         peers: &[Peer],
         placement: Option<&Placement>,
     ) -> Result<(), ApiError> {
-        let status = member.status();
-        let voters = status.members.all();
-        if voters.len() < 2 {
-            return Ok(());
-        }
-        let candidates = successors(peers, self.peers.me(), &voters, placement)?;
-        for candidate in candidates {
-            if member.transfer(candidate).await.is_ok() {
-                return Ok(());
-            }
-        }
-        Err(errors::cluster_no_peers("no replacement peer connected"))
+        leadership::transfer(member, self.peers.me(), peers, placement).await
     }
 
     /// Chooses the server among `members` that serves a consumer after `current`.
@@ -138,8 +133,14 @@ impl MetaGroup {
         fit.get(at).copied().ok_or_else(none)
     }
 
-    /// Hands over every leadership of this server before it stops: publishers wait a moment instead of an election.
-    pub(crate) async fn hand_over_all(&self) {
+    /// Prepares the end of this server.
+    pub(crate) async fn prepare_shutdown(&self) {
+        let _late = timeout(RECORD_TIMEOUT, self.record_durables()).await;
+        self.hand_over_all().await;
+    }
+
+    /// Hands over every leadership of this server: publishers wait a moment instead of an election.
+    pub(super) async fn hand_over_all(&self) {
         let (held, peers) = (self.held.all(), &self.peers.all());
         let streams = held.iter().map(|(group, replica)| async move {
             if replica.has_successors() {
@@ -204,74 +205,5 @@ impl MetaGroup {
             }
         }
         Ok(())
-    }
-}
-
-/// Servers that may lead after `me`, the likeliest first.
-pub(super) fn successors(
-    peers: &[Peer],
-    me: ServerId,
-    voters: &std::collections::BTreeSet<ServerId>,
-    placement: Option<&Placement>,
-) -> Result<Vec<ServerId>, ApiError> {
-    let refuse = |text: String| Err(errors::cluster_no_peers(text));
-    // In turn, so that repeated step-downs reach every server.
-    let (before, after) = peers.split_at(peers.partition_point(|peer| peer.id < me));
-    let there = after
-        .iter()
-        .chain(before)
-        .filter(|peer| peer.id != me && peer.is_online && !peer.should_not_lead && voters.contains(&peer.id));
-    let Some(placement) = placement else {
-        return Ok(there.map(|peer| peer.id).collect());
-    };
-    let preferred = &placement.preferred;
-    if !preferred.is_empty() {
-        let Some(peer) = peers.iter().find(|peer| peer.name == *preferred) else {
-            return refuse(format!("preferred server {preferred:?} not known"));
-        };
-        if peer.id == me {
-            return refuse(format!("preferred server {preferred:?} is already leader"));
-        }
-    }
-    let has = |peer: &Peer, tag: &String| peer.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
-    let fits = |peer: &&Peer| {
-        (preferred.is_empty() || peer.name == *preferred)
-            && (placement.cluster.is_empty() || peer.cluster == placement.cluster)
-            && placement.tags.iter().all(|tag| has(peer, tag))
-    };
-    let fit: Vec<ServerId> = there.filter(fits).map(|peer| peer.id).collect();
-    if fit.is_empty() {
-        return refuse("no replacement peer connected".to_owned());
-    }
-    Ok(fit)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_requested_server_leads_next() {
-        let peer = |id, name: &str| Peer {
-            id,
-            name: name.into(),
-            cluster: "C1".into(),
-            is_online: id != 4,
-            ..Peer::default()
-        };
-        let peers = [peer(1, "n1"), peer(2, "n2"), peer(3, "n3"), peer(4, "n4")];
-        let voters = [1, 2, 3, 4].into();
-        let preferred = |name: &str| Placement {
-            preferred: name.into(),
-            ..Placement::default()
-        };
-        let next = |placement: Option<Placement>| successors(&peers, 1, &voters, placement.as_ref());
-        let text = |name| next(Some(preferred(name))).unwrap_err().description.into_owned();
-        assert_eq!(next(None).unwrap(), [2, 3]);
-        assert_eq!(successors(&peers, 2, &voters, None).unwrap(), [3, 1]);
-        assert_eq!(next(Some(preferred("n3"))).unwrap(), [3]);
-        assert_eq!(text("n1"), r#"preferred server "n1" is already leader"#);
-        assert_eq!(text("x"), r#"preferred server "x" not known"#);
-        assert_eq!(text("n4"), "no replacement peer connected");
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use natterjack_raft::member::{Members, ServerId};
+use natterjack_cluster::membership::quorum::responder;
 
 use super::advisories;
 use super::group::MetaGroup;
@@ -45,12 +45,6 @@ impl Stranded {
     }
 }
 
-/// The server that speaks for a group without a quorum; `None` if it has one.
-fn speaker(members: &Members, there: &BTreeSet<ServerId>) -> Option<ServerId> {
-    let first = members.all().intersection(there).next().copied();
-    first.filter(|_| !members.has_quorum(|id| there.contains(&id)))
-}
-
 impl MetaGroup {
     /// Notes the streams without a quorum that this server speaks for, and announces them.
     pub(super) async fn look_for_quorums(&self) {
@@ -60,7 +54,7 @@ impl MetaGroup {
         if !self.status().members.all().is_subset(&there) || self.peers.all().len() > there.len() {
             let speaks = |replica: &Replica| {
                 !replica.leads()
-                    && speaker(&replica.stream.replicas().members, &there) == Some(self.peers.me())
+                    && responder(&replica.stream.replicas().members, &there) == Some(self.peers.me())
             };
             let held = self.held.all().into_iter();
             stranded.extend(held.filter_map(|(group, replica)| speaks(&replica).then_some(group)));
@@ -74,19 +68,6 @@ impl MetaGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_first_remaining_server_speaks_without_a_quorum() {
-        let five = Members::voting([1, 2, 3, 4, 5]);
-        assert_eq!(speaker(&five, &[2, 4, 5].into()), None);
-        assert_eq!(speaker(&five, &[4, 2, 9].into()), Some(2));
-        assert_eq!(speaker(&Members::voting([1, 2]), &[2].into()), Some(2));
-        let changing = Members {
-            voters: vec![[1, 2, 3].into(), [3, 4, 5].into()],
-            learners: BTreeSet::new(),
-        };
-        assert_eq!(speaker(&changing, &[1, 2, 3].into()), Some(1));
-    }
 
     #[test]
     fn refusals_begin_after_four_seconds_and_advisories_come_every_ten() {

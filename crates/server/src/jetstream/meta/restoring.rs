@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use natterjack_cluster::assignment::{by_importance, placement};
 use natterjack_jetstream::archive;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jsapi::stream::{ApiErrorJson, StreamConfig};
@@ -20,7 +21,7 @@ use super::super::account::JsAccount;
 use super::super::restore::{Filled, fill};
 use super::group::MetaGroup;
 use super::held::Replica;
-use super::questions::{Changed, Question};
+use super::requests::{self, Changed};
 use crate::clock;
 use crate::peers::{Ask, Topic};
 
@@ -85,7 +86,7 @@ impl Elsewhere<'_> {
             let known = *self.leader.lock();
             let servers: Vec<ServerId> = match known {
                 Some(leader) => vec![leader],
-                None => self.group.by_use(&self.assigned, self.assigned.preferred),
+                None => by_importance(self.group, &self.assigned, self.assigned.preferred),
             };
             for server in servers {
                 let ask = Ask {
@@ -203,7 +204,7 @@ impl MetaGroup {
         config: StreamConfig,
         path: PathBuf,
     ) -> Result<Vec<u8>, ApiError> {
-        let members = self.choose_near(None, None, &config).await?;
+        let members = placement::choose_near(self, None, None, &config).await?;
         let silent = StreamConfig {
             subjects: Vec::new(),
             mirror: None,
@@ -253,7 +254,7 @@ impl MetaGroup {
             config: Box::new(config),
         };
         let index = self.commit(&configure, errors::CLUSTER_NOT_AVAIL).await?;
-        let question = Question::Served {
+        let question = requests::SendInfo {
             account: account.account.name.to_string(),
             reply: String::new(),
             group: number,
@@ -262,7 +263,7 @@ impl MetaGroup {
         };
         let leader = *filled.leader.lock();
         let told = match leader {
-            Some(leader) => self.ask::<Option<String>>(leader, &question).await.flatten(),
+            Some(leader) => self.ask(leader, &question).await.flatten(),
             None => None,
         };
         told.map(String::into_bytes).ok_or(errors::CLUSTER_NOT_AVAIL)

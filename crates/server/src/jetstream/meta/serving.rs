@@ -1,12 +1,10 @@
 //! Consumers that another server serves than the one that leads their stream: reports and questions between the two.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use natterjack_jetstream::meta::Assigned;
 use natterjack_raft::member::ServerId;
 use natterjack_store::LogIndex;
 
@@ -14,8 +12,8 @@ use super::super::api;
 use super::super::stream_task::StreamTask;
 use super::group::MetaGroup;
 use super::held::Replica;
-use super::questions::ConsumerRequest;
-use crate::peers::{Ask, LEVEL_CONSUMERS, Peer, Peers, Topic};
+use super::requests::ConsumerRequest;
+use crate::peers::{Ask, Peers, Topic};
 
 /// Sends `report` to the leader of the stream of `group`, if that is known. An unanswered report is sent again.
 pub(in crate::jetstream) fn report(
@@ -75,26 +73,6 @@ impl MetaGroup {
         told.await.flatten()
     }
 
-    /// Servers of a stream that may be members of its consumers' groups: none while one of them runs a version without such
-    /// groups.
-    pub(in crate::jetstream) fn group_servers(&self, assigned: &Assigned) -> BTreeSet<ServerId> {
-        let is_old = |peer: &Peer| assigned.members.contains(&peer.id) && peer.is_before(LEVEL_CONSUMERS);
-        if self.peers.all().iter().any(is_old) {
-            return BTreeSet::new();
-        }
-        assigned.members.clone()
-    }
-
-    /// Whether a consumer's group has yet to end, because the stream leaves one of its servers.
-    pub(super) fn has_leaving_groups(&self, assigned: &Assigned, replica: &Replica) -> bool {
-        let staying = self.group_servers(assigned);
-        let groups = replica.stream.groups.lock();
-        groups
-            .iter()
-            .flat_map(|group| &group.servers)
-            .any(|server| !staying.contains(server))
-    }
-
     /// Has this server hand the leadership of a consumer's own group to `to`.
     pub(super) fn yield_consumer(&self, group: u64, consumer: u32, to: ServerId) {
         if let Some(replica) = self.held.get(group) {
@@ -102,13 +80,6 @@ impl MetaGroup {
                 .stream
                 .call(move |task| _ = task.group.yield_group(consumer, to));
         }
-    }
-
-    /// The voters in the group of a stream that is led from here.
-    pub(super) fn members_of(&self, group: u64) -> Option<BTreeSet<ServerId>> {
-        let led = self.held.get(group).filter(Replica::leads)?;
-        let voters = led.stream.replicas().members.voters;
-        Some(voters.into_iter().flatten().collect())
     }
 
     /// Names of consumers that are served here, of those in `names`, with all about them.

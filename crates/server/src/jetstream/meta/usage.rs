@@ -12,7 +12,7 @@ use natterjack_jetstream::usage::Charge;
 use super::super::JetStream;
 use super::super::account::JsAccount;
 use super::group::MetaGroup;
-use super::questions::Question;
+use super::requests;
 use crate::clock;
 
 /// Between two counts.
@@ -61,9 +61,7 @@ pub(super) async fn share(group: Weak<MetaGroup>, jetstream: Weak<JetStream>) {
             .collect();
         servers.sort_unstable();
         servers.dedup();
-        let asked = servers
-            .iter()
-            .map(|id| group.ask::<Vec<(u64, u64)>>(*id, &Question::Sizes));
+        let asked = servers.iter().map(|id| group.ask(*id, &requests::StreamSizes));
         let sizes: HashMap<u64, u64> = join_all(asked).await.into_iter().flatten().flatten().collect();
         let mut before = std::mem::take(&mut counted);
         for (account, assigned) in streams {

@@ -7,16 +7,20 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use natterjack_cluster::Disposal;
+use natterjack_cluster::driver::{Network, Registration};
 use natterjack_config::options::Options;
 use natterjack_jetstream::Effects as _;
-use natterjack_raft::member::{Elections, Heard, Inbox, Start, Transport, Way};
+use natterjack_jetstream::meta::Assigned;
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_raft::member::{Elections, Heard, Inbox, JournalLog, Mark, Start, Transport, Way};
 use parking_lot::Mutex;
 
 use super::*;
 use crate::clock;
 use crate::host::{restart_jetstream, start_jetstream};
 use crate::jetstream::Host;
-use crate::jetstream::reach::Registered;
 use crate::live::Live;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
@@ -80,7 +84,9 @@ impl GroupNetwork for InMemory {
     fn me(&self) -> ServerId {
         self.1
     }
+}
 
+impl Network for InMemory {
     fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member>> {
         let start = Start {
             me: self.1,
@@ -90,7 +96,7 @@ impl GroupNetwork for InMemory {
         Box::pin(Member::start(start, log, self.0.clone(), inbox))
     }
 
-    fn register(&self, member: &Arc<Member>) -> Registered {
+    fn register(&self, member: &Arc<Member>) -> Registration {
         self.0.0.lock().insert(self.1, Arc::clone(member));
         tokio::spawn(self.0.clone().schedule(self.1, Arc::clone(member)));
         Box::new(Reachable(self.0.clone(), self.1))
@@ -198,7 +204,7 @@ impl Node {
         self.server.jetstream()?.account("$G")?.stream("S")
     }
 
-    async fn host(&self, is_new: bool) {
+    async fn host(&self) {
         let config = StreamConfig {
             name: "S".into(),
             subjects: vec!["s.>".into()],
@@ -211,18 +217,17 @@ impl Node {
             max_msg_size: -1,
             ..StreamConfig::default()
         };
-        let replica = HostedStream {
-            group: 77,
-            config,
-            created: GoTime(1),
-            members: Members::voting(ALL),
-            former: BTreeSet::new(),
-            is_new,
+        let mut assigned = Assigned::new("$G", GoTime(1), config, &ALL);
+        (assigned.group, assigned.placed) = (77, 77);
+        let opening = Opening {
+            me: self.id,
+            assigned: Arc::new(assigned),
+            servers: ALL.into(),
             is_suspect: false,
-            predates_start: false,
+            is_reassigned: false,
         };
         let network = Arc::new(InMemory(self.net.clone(), self.id));
-        self.account().host_at(replica, network).await.unwrap();
+        self.account().host_at(&opening, network).await.unwrap();
     }
 
     /// Turns JetStream off, or on again.
@@ -283,7 +288,7 @@ async fn a_stream_is_served_on_after_its_leader_goes() {
     let net = Net::default();
     let nodes = ALL.map(|id| Node::start(id, &net));
     for node in nodes.iter().rev() {
-        node.host(node.id == 1).await;
+        node.host().await;
     }
     let first = leader(&nodes).await;
     nodes[first].publish(0..30).await;
@@ -303,7 +308,7 @@ async fn a_stream_is_served_on_after_its_leader_goes() {
     assert_eq!(nodes[second].consume(2).await, ["3", "4"]);
 
     nodes[first].turn(true).await;
-    nodes[first].host(false).await;
+    nodes[first].host().await;
     until("replicas agree again", || agree(&nodes)).await;
     let other = ALL.len() - first - second;
     for node in [first, other] {
@@ -315,17 +320,11 @@ async fn a_stream_is_served_on_after_its_leader_goes() {
     nodes[other].turn(true).await;
     let jetstream = nodes[other].server.jetstream().unwrap();
     assert_eq!(jetstream.stored_replicas(), [77]);
-    let kept = jetstream
-        .remove_stored(77, "a test", |created| created != GoTime(1))
-        .await;
-    assert!(kept.is_err(), "another stream had this number");
-    nodes[other].turn(false).await;
-    nodes[other].turn(true).await;
-    let jetstream = nodes[other].server.jetstream().unwrap();
-    jetstream
-        .remove_stored(77, "a test", |created| created == GoTime(1))
-        .await
-        .unwrap();
+    let decide = |created| {
+        assert_eq!(created, Some(GoTime(1)));
+        Disposal::Delete
+    };
+    jetstream.dispose_stored(77, decide).await.unwrap();
     assert!(jetstream.stored_replicas().is_empty());
     // The store removes files behind its other work.
     let streams = jetstream.folder.join("streams");
@@ -341,12 +340,15 @@ async fn a_member_whose_log_fails_is_replaced() {
     let net = Net::default();
     let nodes = ALL.map(|id| Node::start(id, &net));
     for node in &nodes {
-        node.host(node.id == 1).await;
+        node.host().await;
     }
     let first = leader(&nodes).await;
     nodes[first].publish(0..5).await;
-    // As if its log had failed: the store's maintenance finds it so.
-    nodes[first].stream().unwrap().member().unwrap().stop().await;
+    let stream = nodes[first].stream().unwrap();
+    stream.member().unwrap().stop().await;
+    // As the reconciler does when it finds a failed member.
+    assert!(stream.ask(|task| task.suspend(None)).await.unwrap().is_some());
+    stream.call(StreamTask::resume);
     let is_back = || async {
         let status = nodes[first].stream()?.replicas();
         (status.failure.is_none() && status.leader.is_some()).then_some(())

@@ -11,7 +11,12 @@ impl StreamTask {
     /// Updates the gates.
     pub(super) fn note_backlog(&mut self) {
         let unsynced = match &self.log {
-            Log::Member(part) if !self.follows => part.unsynced_bytes().saturating_sub(UNSYNCED_BYTES_MAX),
+            Log::Member(part) if !self.follows => part
+                .driver
+                .raft
+                .log()
+                .unsynced_bytes()
+                .saturating_sub(UNSYNCED_BYTES_MAX),
             _ => 0,
         };
         if unsynced > 0 {

@@ -35,7 +35,7 @@ impl StreamTask {
     /// Runs the direct get `read` once this replica has what the client may know of.
     pub(in crate::jetstream) fn read_current(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
         let last = match &self.log {
-            Log::Member(part) if self.follows => part.last_known(),
+            Log::Member(part) if self.follows => part.driver.last_known(),
             _ => None,
         };
         self.read_after(last, read);
@@ -48,7 +48,7 @@ impl StreamTask {
         read: impl FnOnce(&mut Self) + Send + 'static,
     ) {
         let awaited = match &self.log {
-            Log::Member(part) if self.follows => entry.filter(|entry| *entry > part.applied),
+            Log::Member(part) if self.follows => entry.filter(|entry| *entry > part.driver.applied()),
             _ => None,
         };
         match awaited {
@@ -65,9 +65,9 @@ impl StreamTask {
     /// committed entries leaves further ones to the others.
     pub(super) fn release_gets(&mut self, now_ns: u64) {
         let Log::Member(part) = &self.log else { return };
-        let (applied, commit) = (part.applied, part.member.leader_commit());
+        let (applied, commit) = (part.driver.applied(), part.driver.member().leader_commit());
         // Its member is being replaced, or the server stops.
-        let is_out = part.copied.is_some() || part.stays;
+        let is_out = !part.driver.raft.is_attached();
         let mut has_waited = false;
         let is_due = |held: &mut Held| held.entry <= applied || held.until_ns <= now_ns;
         while let Some(held) = self.held_gets.0.pop_front_if(is_due) {

@@ -40,15 +40,16 @@ impl StreamTask {
         match &self.log {
             Log::Solo(_) => true,
             Log::Member(part) => part
+                .driver
                 .replica
                 .leads()
-                .is_some_and(|term| part.member.had_lease(term, ago)),
+                .is_some_and(|term| part.driver.member().had_lease(term, ago)),
         }
     }
 
     fn renew_lease(&self, delay: Duration) {
         let Log::Member(part) = &self.log else { return };
-        let (member, stream) = (Arc::clone(&part.member), Arc::clone(&self.stream));
+        let (member, stream) = (Arc::clone(part.driver.member()), Arc::clone(&self.stream));
         tokio::spawn(async move {
             if !delay.is_zero() {
                 clock::pause(delay).await;

@@ -17,7 +17,7 @@ impl Log {
     pub(in crate::jetstream) fn release(&self) {
         match self {
             Self::Solo(log) => log.release(),
-            Self::Member(part) => part.release(),
+            Self::Member(part) => part.driver.raft.log().log().release(),
         }
     }
 }

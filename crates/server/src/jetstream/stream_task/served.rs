@@ -51,11 +51,11 @@ impl StreamTask {
     /// Reports the consumers that this server serves to the stream's leader.
     pub(super) fn report(&mut self, now: Now) {
         let Log::Member(part) = &mut self.log else { return };
-        if part.registered.is_none() || part.copied.is_some() {
+        if !part.driver.raft.is_attached() {
             return;
         }
         if let Some(report) = self.group.take_report(now, &mut self.wire) {
-            part.network.report(&part.member, report);
+            part.network.report(part.driver.member(), report);
         }
     }
 
@@ -87,7 +87,7 @@ impl StreamTask {
     /// Logs and publishes that this server now serves these consumers, if the stream is replicated.
     pub(in crate::jetstream) fn tell_of_leader(&mut self, ids: &[u32]) {
         let Log::Member(part) = &self.log else { return };
-        let members = part.member.status().members.all();
+        let members = part.driver.member().status().members.all();
         let group = part
             .account
             .upgrade()

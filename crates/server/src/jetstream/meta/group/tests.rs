@@ -1,6 +1,8 @@
 //! The meta group in a cluster of servers in this process.
 
 use bytes::Bytes;
+use natterjack_raft::member::Flight;
+use natterjack_store::EntryBody;
 
 use super::*;
 use crate::jetstream::meta::comparing::tests::cluster;
@@ -13,7 +15,7 @@ async fn an_entry_of_a_later_version_stops_the_member() {
     let (group, term) = until("a leader of the cluster", || async {
         servers.iter().find_map(|server| {
             let group = Arc::clone(server.jetstream()?.group()?);
-            let term = group.state.lock().leads?;
+            let term = group.leads().then(|| group.status().term)?;
             Some((group, term))
         })
     })
@@ -22,7 +24,7 @@ async fn an_entry_of_a_later_version_stops_the_member() {
     group.member().propose(term, later, Flight(u64::MAX));
     let why = until("the member stops", || async { group.status().failure }).await;
     assert!(why.contains("of a later version"), "{why}");
-    let unreadable = group.part.lock().unreadable.unwrap();
+    let unreadable = group.unreadable().unwrap();
     let applied = group.member().mark().at.unwrap().index;
     assert!(applied < unreadable, "a later version goes on with that entry");
     assert!(!group.is_current());

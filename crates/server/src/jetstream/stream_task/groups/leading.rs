@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
+use natterjack_cluster::driver::{group_servers, ready_servers};
 use natterjack_jetstream::{GroupServers, Grouped, Now};
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_raft::member::ServerId;
@@ -51,16 +52,11 @@ impl StreamTask {
         let Some(assigned) = meta.read(|registry| registry.group(cluster.stream).cloned()) else {
             return;
         };
-        let staying = meta.group_servers(&assigned);
-        let mut ready = cluster.peers.all();
-        ready.retain(|peer| staying.contains(&peer.id));
-        // A server that was never heard may run an earlier version.
-        let is_known = ready.len() == staying.len() && ready.iter().all(|peer| peer.level > 0);
-        let is_settled = is_known && self.stream.replicas().members.are_voting(&staying);
-        ready.retain(|peer| is_settled && peer.is_online && !peer.should_not_lead);
+        let peers = cluster.peers.all();
+        let staying = &group_servers(&assigned, &peers);
         let servers = GroupServers {
-            staying: &staying,
-            ready: &ready.iter().map(|peer| peer.id).collect(),
+            staying,
+            ready: &ready_servers(staying, &self.stream.replicas().members, &peers),
         };
         self.group.plan_groups(servers, now, &mut self.wire);
         self.groups.leading.lacked = self.group.may_lack_groups();

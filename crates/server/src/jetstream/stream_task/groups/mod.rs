@@ -7,14 +7,15 @@ mod members;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use natterjack_cluster::driver::{ConsumerStartup, consumer_group_number};
 use natterjack_jetstream::{GroupAct, GroupEvent, GroupKey, Now};
 use natterjack_raft::Member;
 use natterjack_raft::member::{Flight, ServerId};
-use natterjack_store::{EntryBody, LogIndex};
+use natterjack_store::EntryBody;
 
 use super::{Log, StreamTask};
+use crate::jetstream::JetStream;
 use crate::jetstream::meta::{self, MetaGroup};
-use crate::jetstream::{JetStream, group_logs};
 use crate::peers::{Peers, Topic};
 use leading::Leading;
 use members::Local;
@@ -50,11 +51,7 @@ enum Stage {
 #[derive(Default)]
 pub(super) struct Groups {
     locals: BTreeMap<GroupKey, Local>,
-    /// Last entry of the stream's log when its task began, until that is applied. The state before it may lack groups that
-    /// exist, and name some that have ended.
-    awaited: Option<LogIndex>,
-    /// Whether the stream's replica had lost data when its task began: logs of groups may be lost with it.
-    may_have_lost: bool,
+    startup: ConsumerStartup,
     /// Whether the members have to be compared with the groups.
     is_stale: bool,
     stage: Stage,
@@ -68,8 +65,7 @@ impl Groups {
             return Self::default();
         };
         Self {
-            awaited: part.last_known(),
-            may_have_lost: part.member.doubts(),
+            startup: ConsumerStartup::new(&part.driver),
             is_stale: true,
             ..Self::default()
         }
@@ -87,7 +83,7 @@ struct Cluster {
 
 impl Cluster {
     const fn number(&self, key: GroupKey) -> u64 {
-        group_logs::number(self.stream, key.token)
+        consumer_group_number(self.stream, key.token)
     }
 
     fn meta(&self) -> Option<&Arc<MetaGroup>> {
@@ -152,9 +148,7 @@ impl StreamTask {
     /// Whether the stream has applied what its log had at the start, or has lost that to another leader.
     fn has_reached_start(&mut self) -> bool {
         let Log::Member(part) = &self.log else { return true };
-        let is_reached = |end: &mut LogIndex| Some(part.applied) >= part.last_known().min(Some(*end));
-        self.groups.awaited.take_if(is_reached);
-        self.groups.awaited.is_none() && part.copied.is_none()
+        self.groups.startup.is_over(&part.driver)
     }
 
     /// Whether the stream knows of every group that has a log here.
@@ -184,7 +178,7 @@ impl StreamTask {
         if self.groups.tick_at.is_none() {
             return;
         }
-        let may_serve = part.copied.is_none() && part.network.can_write();
+        let may_serve = !part.driver.is_suspended() && part.network.can_write();
         for act in self.group.run_groups(may_serve, now, &mut self.wire) {
             match act {
                 GroupAct::Propose {

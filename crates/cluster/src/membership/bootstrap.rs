@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use natterjack_raft::member::{Members, ServerId};
+use natterjack_store::seeded;
 
 /// Wait for all servers that the routes name, after which a majority of them is enough.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -12,23 +13,22 @@ const GATEWAY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The surroundings of a server that belongs to no meta group.
 #[derive(Debug, Clone, Default)]
-pub struct View {
+pub(super) struct View {
     /// The cluster of each online server with JetStream, this one included.
-    pub online: BTreeMap<ServerId, String>,
+    pub(super) online: BTreeMap<ServerId, String>,
     /// Other servers that the routes name, without those known to have no JetStream.
-    pub routed: usize,
+    pub(super) routed: usize,
     /// Clusters that the gateways name.
-    pub clusters: BTreeSet<String>,
+    pub(super) clusters: BTreeSet<String>,
     /// Time since `online` last changed.
-    pub stable_for: Duration,
+    pub(super) stable_for: Duration,
     /// Time since JetStream started.
-    pub uptime: Duration,
+    pub(super) uptime: Duration,
 }
 
 impl View {
     /// Whether server `me` proposes a meta group of the online servers now. Only the first server of the first cluster does.
-    #[must_use]
-    pub fn should_bootstrap(&self, me: ServerId) -> bool {
+    pub(super) fn should_bootstrap(&self, me: ServerId) -> bool {
         let first = self.online.iter().min_by_key(|(id, cluster)| (*cluster, **id));
         let Some((_, own_cluster)) = first.filter(|(id, _)| **id == me) else {
             return false;
@@ -44,12 +44,18 @@ impl View {
 
 /// The meta group's members once the `online` servers have joined. Every server votes, as on nats-server, so any majority can
 /// go on and any server can lead. An offline member stays until it is removed.
-#[must_use]
-pub fn with_servers(members: &Members, online: &BTreeSet<ServerId>) -> Members {
+pub(super) fn with_servers(members: &Members, online: &BTreeSet<ServerId>) -> Members {
     let voters = members.voters.last().cloned().unwrap_or_default();
+    let most = if seeded::has("five-voters") { 5 } else { usize::MAX };
+    let voters: BTreeSet<ServerId> = voters
+        .iter()
+        .chain(online.difference(&voters))
+        .copied()
+        .take(most)
+        .collect();
     Members {
-        voters: vec![&voters | online],
-        learners: &members.learners - online,
+        learners: &(&members.learners | online) - &voters,
+        voters: vec![voters],
     }
 }
 

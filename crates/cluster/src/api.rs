@@ -1,0 +1,183 @@
+//! Decides which server answers a call of the JetStream API. Every server receives each call, and all but one stay silent.
+
+use natterjack_jsapi::{ApiCall, ApiError, errors};
+
+/// This server's part in answering a call.
+#[derive(Debug, PartialEq)]
+pub enum Role {
+    Answer,
+    /// Another server answers, or nobody.
+    Silent,
+    /// Refuse the call, because there is no leader to answer it.
+    Refuse(ApiError),
+    /// Answer from the replica of a stream without a quorum.
+    FromReplica,
+    /// Name the consumers of an offline stream.
+    NameConsumers,
+    /// Record the deletion of a consumer whose stream has no leader.
+    DeleteConsumer(String),
+}
+
+/// The state of a group, as this server sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    Leads,
+    /// It has no quorum, and this server answers in place of a leader.
+    NoQuorum,
+    /// All its servers are offline.
+    Offline,
+    Elsewhere,
+}
+
+/// Decides the role from the `meta` group and, if it exists, the `stream` of [`stream_led`], whose deleted consumers `is_deleted` names.
+pub fn role(
+    call: &ApiCall<'_>,
+    meta: Standing,
+    stream: Option<Standing>,
+    is_deleted: impl Fn(&str) -> bool,
+) -> Role {
+    let role = match (stream, meta) {
+        _ if is_unknown(call) => return Role::Silent,
+        _ if !is_for_meta_leader(call) && stream_led(call).is_none() => Role::Answer,
+        // The meta leader also reports a missing stream.
+        (None, Standing::Leads) | (Some(Standing::Leads), _) => Role::Answer,
+        // As on nats-server, a restore gets no answer then.
+        (None, Standing::NoQuorum) if !matches!(call, ApiCall::StreamRestore { .. }) => {
+            Role::Refuse(errors::CLUSTER_NOT_AVAIL)
+        }
+        (Some(Standing::NoQuorum), _) => without_quorum(call),
+        (Some(Standing::Offline), Standing::Leads) => while_offline(call),
+        _ => return Role::Silent,
+    };
+    of_deleted(call, is_deleted).map_or(role, Role::Refuse)
+}
+
+/// Stream of a call.
+pub const fn stream_of<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
+    match *call {
+        ApiCall::StreamInfo { stream }
+        | ApiCall::StreamPurge { stream }
+        | ApiCall::StreamMsgGet { stream }
+        | ApiCall::StreamMsgDelete { stream }
+        | ApiCall::ConsumerCreate { stream, .. }
+        | ApiCall::ConsumerDurableCreate { stream, .. }
+        | ApiCall::ConsumerNames { stream }
+        | ApiCall::ConsumerList { stream }
+        | ApiCall::ConsumerInfo { stream, .. }
+        | ApiCall::ConsumerDelete { stream, .. }
+        | ApiCall::ConsumerPause { stream, .. }
+        | ApiCall::ConsumerUnpin { stream, .. }
+        | ApiCall::ConsumerReset { stream, .. } => Some(stream),
+        _ => None,
+    }
+}
+
+/// Calls that the leader of the meta group answers.
+pub const fn is_for_meta_leader(call: &ApiCall<'_>) -> bool {
+    matches!(
+        call,
+        ApiCall::Info
+            | ApiCall::StreamCreate { .. }
+            | ApiCall::StreamUpdate { .. }
+            | ApiCall::StreamDelete { .. }
+            | ApiCall::StreamRestore { .. }
+            | ApiCall::StreamNames
+            | ApiCall::StreamList
+            | ApiCall::StreamPeerRemove { .. }
+            | ApiCall::StreamPeerEvacuate { .. }
+            | ApiCall::StreamCancelMove { .. }
+    )
+}
+
+/// Calls that nobody answers in a cluster.
+pub const fn is_unknown(call: &ApiCall<'_>) -> bool {
+    matches!(
+        call,
+        ApiCall::TemplateCreate { .. }
+            | ApiCall::TemplateInfo { .. }
+            | ApiCall::TemplateDelete { .. }
+            | ApiCall::TemplateNames
+    )
+}
+
+/// Stream whose leader answers the call.
+pub const fn stream_led<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
+    match *call {
+        ApiCall::StreamSnapshot { stream }
+        | ApiCall::StreamLeaderStepDown { stream }
+        | ApiCall::ConsumerPeerRemove { stream, .. }
+        | ApiCall::ConsumerPeerEvacuate { stream, .. }
+        | ApiCall::ConsumerLeaderStepDown { stream, .. } => Some(stream),
+        _ => stream_of(call),
+    }
+}
+
+/// Role of the server that answers for a stream without a quorum.
+fn without_quorum(call: &ApiCall<'_>) -> Role {
+    match call {
+        ApiCall::ConsumerDelete { consumer, .. } => Role::DeleteConsumer((*consumer).to_owned()),
+        ApiCall::StreamInfo { .. } | ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
+            Role::FromReplica
+        }
+        ApiCall::StreamSnapshot { .. } | ApiCall::ConsumerUnpin { .. } | ApiCall::ConsumerReset { .. } => {
+            Role::Silent
+        }
+        _ => Role::Refuse(errors::CLUSTER_NOT_AVAIL),
+    }
+}
+
+/// Role of the meta group's leader for a stream whose servers are all away. It knows only the names of its consumers,
+/// and these may be old: it reports none as missing.
+fn while_offline(call: &ApiCall<'_>) -> Role {
+    Role::Refuse(match call {
+        ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerPause { .. } => errors::CONSUMER_OFFLINE,
+        ApiCall::ConsumerDelete { consumer, .. } => {
+            return Role::DeleteConsumer((*consumer).to_owned());
+        }
+        ApiCall::ConsumerCreate { .. } | ApiCall::ConsumerDurableCreate { .. } => {
+            errors::INSUFFICIENT_RESOURCES
+        }
+        ApiCall::StreamInfo { .. } => errors::STREAM_OFFLINE,
+        ApiCall::ConsumerNames { .. } | ApiCall::ConsumerList { .. } => {
+            return Role::NameConsumers;
+        }
+        _ => return Role::Silent,
+    })
+}
+
+/// Error of a call about a consumer that is deleted, while its stream may still have it.
+fn of_deleted(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<ApiError> {
+    match *call {
+        ApiCall::ConsumerInfo { consumer, .. }
+        | ApiCall::ConsumerDelete { consumer, .. }
+        | ApiCall::ConsumerPause { consumer, .. } => {
+            is_deleted(consumer).then_some(errors::CONSUMER_NOT_FOUND)
+        }
+        // The new consumer would be deleted in its place.
+        ApiCall::ConsumerCreate {
+            consumer: Some(consumer),
+            ..
+        }
+        | ApiCall::ConsumerDurableCreate { consumer, .. } => {
+            is_deleted(consumer).then_some(errors::CLUSTER_NOT_AVAIL)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Standing::{Elsewhere, Leads, NoQuorum, Offline};
+    use super::*;
+
+    #[test]
+    fn the_meta_leader_answers_only_for_a_missing_or_offline_stream() {
+        let info = |meta, stream| role(&ApiCall::StreamInfo { stream: "S" }, meta, stream, |_| false);
+        assert_eq!(info(Leads, None), Role::Answer);
+        assert_eq!(info(Leads, Some(Offline)), Role::Refuse(errors::STREAM_OFFLINE));
+        assert_eq!(info(Leads, Some(Elsewhere)), Role::Silent);
+        assert_eq!(info(Elsewhere, Some(Offline)), Role::Silent);
+        assert_eq!(info(NoQuorum, Some(Leads)), Role::Answer);
+        assert_eq!(info(NoQuorum, Some(NoQuorum)), Role::FromReplica);
+    }
+}

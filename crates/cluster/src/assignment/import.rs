@@ -1,0 +1,132 @@
+//! Adds the streams to the cluster that this server had alone, or that `natterjack import` wrote into its store. Of several copies
+//! the longest registers the stream, and only that one seeds its group.
+
+use std::collections::BTreeSet;
+use std::sync::Weak;
+use std::time::Duration;
+
+use natterjack_jetstream::meta::{Assigned, Assignment, Entry};
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::{GoTime, errors, json};
+use natterjack_raft::member::ServerId;
+use natterjack_store::seeded;
+use natterjack_subject::collides;
+
+use crate::rpc::{self, ask_all, ask_meta_leader};
+use crate::runtime::pause;
+use crate::{LEVEL_RECOVERY, LocalReplica as _, Node};
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Runs until the cluster has all streams of this server.
+pub(crate) async fn run<N: Node>(node: Weak<N>) {
+    let mut logged = BTreeSet::new();
+    while let Some(node) = node.upgrade().filter(|node| !node.imports().is_empty()) {
+        for own in node.imports() {
+            let (account, name) = (&own.account, &own.config.name);
+            if let Err(why) = step(&*node, &own).await
+                && logged.insert(own.group)
+            {
+                tracing::error!(
+                    "Stream '{account} > {name}' stays on this server's disk and is not served: {why}"
+                );
+            }
+        }
+        drop(node);
+        pause::<N::Rt>(RETRY_DELAY).await;
+    }
+}
+
+async fn step<N: Node>(node: &N, own: &Assignment) -> Result<(), String> {
+    let (meta, account, name) = (node.meta(), &own.account, &own.config.name);
+    let Some(assigned) = meta.read(|registry| registry.stream(account, name).cloned()) else {
+        if meta.read(|registry| registry.was_deleted(own.created)) {
+            return Err("the cluster has deleted it".into());
+        }
+        if !meta.has_caught_up() || !has_longest_copy(node, own).await {
+            return Ok(());
+        }
+        let request = rpc::Import {
+            account: account.clone(),
+            created: own.created.0,
+            config: String::from_utf8_lossy(&json::to_vec(&own.config)).into_owned(),
+        };
+        return ask_meta_leader(node, &request).await.map_or(Ok(()), Err);
+    };
+    if assigned.created != own.created {
+        return Err("the cluster has another one of that name".into());
+    }
+    let is_elsewhere = !assigned.members.contains(&node.me());
+    if node
+        .local_id(assigned.group)
+        .map_or(is_elsewhere, |local| local != own.group)
+    {
+        return Err("the cluster has taken another server's copy".into());
+    }
+    if let Some(replica) = node.replica(assigned.group)
+        && replica
+            .drive(|driver, group, _| driver.save_position(group))
+            .await
+            == Some(true)
+    {
+        node.finish_import(own.clone()).await?;
+        tracing::info!("Stream '{account} > {name}' belongs to the cluster");
+    }
+    Ok(())
+}
+
+/// Whether no server has a longer stream of that name, as after an import of each store of a nats-server cluster. All members of
+/// the meta group have to answer, and all online servers of this cluster.
+async fn has_longest_copy<N: Node>(node: &N, own: &Assignment) -> bool {
+    let (mut servers, cluster) = (node.meta().status().members.all(), node.settings().cluster);
+    for peer in node.peers() {
+        if peer.is_before(LEVEL_RECOVERY) || (peer.level > 0 && peer.cluster != cluster) {
+            servers.remove(&peer.id);
+        } else if peer.is_online && peer.has_jetstream {
+            servers.insert(peer.id);
+        }
+    }
+    let request = rpc::ImportLastSeq {
+        account: own.account.clone(),
+        name: own.config.name.clone(),
+    };
+    let copies = ask_all(node, &servers, &request).await;
+    let longest = copies.iter().max_by_key(|(id, last_seq)| (**last_seq, **id));
+    seeded::has("first-import-wins")
+        || (copies.len() == servers.len() && longest.is_some_and(|(id, _)| *id == node.me()))
+}
+
+/// Adds a stream of server `from`, as the meta leader. Returns the reason if that cannot be.
+pub(crate) async fn register<N: Node>(node: &N, from: ServerId, request: rpc::Import) -> Option<String> {
+    let config: StreamConfig = match json::from_slice(request.config.as_bytes()) {
+        Ok(config) => config,
+        Err(error) => return Some(error.to_string()),
+    };
+    let overlaps = |subject: &String| {
+        config
+            .subjects
+            .iter()
+            .any(|own| collides(own.as_bytes(), subject.as_bytes()))
+    };
+    let other = node.meta().read(|registry| {
+        registry
+            .of_account(&request.account)
+            .find(|other| other.config.subjects.iter().any(overlaps))
+            .cloned()
+    });
+    if let Some(other) = other {
+        return Some(format!(
+            "its subjects overlap with those of stream {:?}",
+            other.config.name
+        ));
+    }
+    let assigned = Assigned::new(&request.account, GoTime(request.created), config, &[from]);
+    let refused = node
+        .meta()
+        .commit(&Entry::Create(Box::new(assigned)), errors::STREAM_NAME_EXIST)
+        .await
+        .err();
+    refused
+        .filter(|error| *error == errors::STREAM_NAME_EXIST)
+        .map(|error| error.description.into_owned())
+}

@@ -1,0 +1,201 @@
+//! Chooses servers for streams, by this server's knowledge of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use natterjack_jetstream::meta::placement::{Candidate, Reasons, Wanted, place};
+use natterjack_jetstream::meta::{Assigned, Registry};
+use natterjack_jsapi::stream::{Storage, StreamConfig};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_raft::member::ServerId;
+
+use crate::Node;
+use crate::rpc::{Capacity, ask_all};
+
+/// `config` without the cluster that its placement names. That name counts when a stream is created or gets another
+/// placement; a move may take the stream elsewhere afterwards.
+fn in_any_cluster(config: &StreamConfig) -> StreamConfig {
+    let mut config = config.clone();
+    if let Some(placement) = &mut config.placement {
+        placement.cluster.clear();
+    }
+    config
+}
+
+/// New servers for a stream of this configuration: in the cluster that it names, else in `cluster`, that of the requester,
+/// or in any other one if that has too few. `server` is the requester's, if it is known.
+///
+/// # Errors
+/// As [`choose`].
+pub async fn choose_near<N: Node>(
+    node: &N,
+    cluster: Option<&str>,
+    server: Option<ServerId>,
+    config: &StreamConfig,
+) -> Result<Vec<ServerId>, ApiError> {
+    let has_servers = |cluster: &&str| node.peers().iter().any(|peer| peer.cluster == *cluster);
+    let own = node.settings().cluster;
+    let cluster = cluster.filter(has_servers).unwrap_or(&own);
+    let placement = config.placement.as_ref();
+    let is_named = placement.is_some_and(|placement| !placement.cluster.is_empty());
+    match choose_in(node, cluster, server, config, &[], &[]).await {
+        Ok(chosen) => Ok(chosen),
+        Err(reasons) if is_named => Err(reasons.error()),
+        Err(reasons) => choose_outside(node, cluster, config, &reasons).await,
+    }
+}
+
+/// Servers for a stream that moves off the server `gone`: those in `keep` and a replacement in their cluster, or else new
+/// ones in another cluster, even if the configuration names the present one.
+///
+/// # Errors
+/// As [`choose`].
+pub(crate) async fn choose_for_move<N: Node>(
+    node: &N,
+    config: &StreamConfig,
+    keep: &[ServerId],
+    gone: ServerId,
+) -> Result<Vec<ServerId>, ApiError> {
+    let config = in_any_cluster(config);
+    let cluster = cluster_of(node, keep, &[gone]).unwrap_or_else(|| node.settings().cluster);
+    match choose_in(node, &cluster, None, &config, keep, &[gone]).await {
+        Ok(chosen) => Ok(chosen),
+        Err(reasons) => choose_outside(node, &cluster, &config, &reasons).await,
+    }
+}
+
+/// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream for `reasons`.
+///
+/// # Errors
+/// That refusal if there is none, or if `cluster` lacks servers that are only offline: a second of silence must not put a
+/// stream into another region for good.
+async fn choose_outside<N: Node>(
+    node: &N,
+    cluster: &str,
+    config: &StreamConfig,
+    reasons: &Reasons,
+) -> Result<Vec<ServerId>, ApiError> {
+    if reasons.has_offline() {
+        return Err(reasons.error());
+    }
+    let peers = node.peers().into_iter();
+    let mut others: BTreeSet<String> = peers.map(|peer| peer.cluster).collect();
+    // A server that was announced and never reached has no cluster.
+    others.retain(|other| !other.is_empty() && other != cluster);
+    for other in &others {
+        if let Ok(chosen) = choose_in(node, other, None, config, &[], &[]).await {
+            return Ok(chosen);
+        }
+    }
+    Err(reasons.error())
+}
+
+/// Servers for a stream of this configuration, the one that is to lead first. Those in `keep` hold it already and stay;
+/// those in `not` are not chosen. The stream remains in their cluster.
+///
+/// # Errors
+/// 10005, with the constraint that no server meets.
+pub(crate) async fn choose<N: Node>(
+    node: &N,
+    config: &StreamConfig,
+    keep: &[ServerId],
+    not: &[ServerId],
+) -> Result<Vec<ServerId>, ApiError> {
+    let chosen = match cluster_of(node, keep, not) {
+        Some(cluster) => choose_in(node, &cluster, None, &in_any_cluster(config), keep, not).await,
+        None => choose_in(node, &node.settings().cluster, None, config, keep, not).await,
+    };
+    chosen.map_err(|reasons| reasons.error())
+}
+
+/// The cluster of a stream's servers, of which some stay and some leave; `None` if none of them was ever reached.
+fn cluster_of<N: Node>(node: &N, staying: &[ServerId], leaving: &[ServerId]) -> Option<String> {
+    let peers = node.peers();
+    let reached = |id: &ServerId| {
+        peers
+            .iter()
+            .find(|peer| peer.id == *id && !peer.cluster.is_empty())
+    };
+    staying
+        .iter()
+        .chain(leaving)
+        .find_map(reached)
+        .map(|peer| peer.cluster.clone())
+}
+
+async fn choose_in<N: Node>(
+    node: &N,
+    cluster: &str,
+    requester: Option<ServerId>,
+    config: &StreamConfig,
+    keep: &[ServerId],
+    not: &[ServerId],
+) -> Result<Vec<ServerId>, Reasons> {
+    let free = if config.max_bytes > 0 {
+        free(node, config.storage).await
+    } else {
+        BTreeMap::new()
+    };
+    let loads = node.meta().read(Registry::loads);
+    let members = node.meta().status().members;
+    let peers = node.peers().into_iter();
+    let known = peers.filter(|peer| !not.contains(&peer.id) && members.all().contains(&peer.id));
+    let candidates: Vec<Candidate> = known
+        .map(|peer| Candidate {
+            free: free.get(&peer.id).copied(),
+            load: loads.get(&peer.id).copied().unwrap_or_default(),
+            id: peer.id,
+            cluster: peer.cluster,
+            tags: peer.tags,
+            is_online: peer.is_online,
+            has_jetstream: peer.has_jetstream,
+            has_requester: requester == Some(peer.id),
+        })
+        .collect();
+    let settings = node.settings();
+    let wanted = Wanted {
+        config,
+        cluster,
+        unique_tag: &settings.unique_tag,
+        replicated_max: settings.max_ha_assets,
+    };
+    place(&wanted, keep, &candidates)
+}
+
+/// Checks that the servers of a stream have room for the larger `max_bytes` of `config`.
+///
+/// # Errors
+/// 10047 for a file stream, 10028 for one in memory.
+pub(crate) async fn check_growth<N: Node>(
+    node: &N,
+    assigned: &Assigned,
+    config: &StreamConfig,
+) -> Result<(), ApiError> {
+    let more = config.max_bytes.saturating_sub(assigned.config.max_bytes.max(0));
+    let Some(more) = u64::try_from(more).ok().filter(|more| *more > 0) else {
+        return Ok(());
+    };
+    let free = free(node, config.storage).await;
+    let lacks = |id: &ServerId| free.get(id).is_some_and(|free| *free < more);
+    match config.storage {
+        _ if !assigned.members.iter().any(lacks) => Ok(()),
+        Storage::File => Err(errors::STORAGE_RESOURCES_EXCEEDED),
+        Storage::Memory => Err(errors::MEMORY_RESOURCES_EXCEEDED),
+    }
+}
+
+/// Free space of each server that answers for streams of this storage, beside those that reserve theirs, bytes. One that is
+/// away is left out: a stream may be placed on it while a quorum is there.
+async fn free<N: Node>(node: &N, storage: Storage) -> BTreeMap<ServerId, u64> {
+    let capacities = ask_all(node, &node.online(), &Capacity).await.into_iter();
+    let mut free: BTreeMap<ServerId, u64> = capacities
+        .map(|(id, (store, memory))| (id, if storage == Storage::File { store } else { memory }))
+        .collect();
+    node.meta().read(|registry| {
+        for assigned in registry.streams().filter(|a| a.config.storage == storage) {
+            let promised = u64::try_from(assigned.config.max_bytes).unwrap_or(0);
+            let held = free.iter_mut().filter(|(id, _)| assigned.members.contains(id));
+            held.for_each(|(_, free)| *free = free.saturating_sub(promised));
+        }
+    });
+    free
+}

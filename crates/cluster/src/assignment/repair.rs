@@ -1,0 +1,208 @@
+//! The meta leader's repairs of assignments: replaces removed servers, refills streams with too few replicas, and starts streams
+//! again that no server has a copy of.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_jsapi::errors;
+use natterjack_raft::member::ServerId;
+use natterjack_store::seeded;
+use rand::seq::SliceRandom as _;
+use tokio::sync::RwLockWriteGuard;
+
+use super::placement::{choose, choose_near};
+use super::{by_importance, moves};
+use crate::rpc::{self, ask_all};
+use crate::runtime::{AsyncRuntime as _, pause};
+use crate::{Node, Notice};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Rounds between attempts to refill streams.
+const REFILL_ROUNDS: u64 = 4;
+/// Streams that are repaired in one round.
+const STREAMS_MAX: usize = 100;
+
+pub(crate) async fn run<N: Node>(node: Weak<N>) {
+    for round in 0_u64.. {
+        pause::<N::Rt>(POLL_INTERVAL).await;
+        let Some(node) = node.upgrade() else { return };
+        if !node.meta().leads() {
+            continue;
+        }
+        let cluster = node.meta().status().members.all();
+        for assigned in sample(&*node, |assigned| !assigned.members.is_subset(&cluster)) {
+            let _repeated = replace_removed(&*node, &assigned, &cluster).await;
+        }
+        if round % REFILL_ROUNDS == 0 && !seeded::has("never-refilled") {
+            refill_all(&*node, &cluster).await;
+            for assigned in sample(&*node, |assigned| {
+                assigned.members.len() > configured_replicas(assigned)
+            }) {
+                let _repeated = shrink(&*node, &assigned).await;
+            }
+        }
+    }
+}
+
+fn configured_replicas(assigned: &Assigned) -> usize {
+    usize::try_from(assigned.config.num_replicas).unwrap_or(0).max(1)
+}
+
+/// Streams that are `wanted`, chosen at random so that those which cannot be repaired do not block the others.
+fn sample<N: Node>(node: &N, wanted: impl Fn(&Assigned) -> bool) -> Vec<Arc<Assigned>> {
+    let mut streams: Vec<_> = node
+        .meta()
+        .read(|registry| registry.streams().filter(|s| wanted(s)).cloned().collect());
+    streams.shuffle(&mut N::Rt::thread_rng());
+    streams.truncate(STREAMS_MAX);
+    streams
+}
+
+/// Keeps requests from changing assignments; `None` if one is at it, or has changed `assigned`.
+fn lock_unchanged<'a>(node: &'a impl Node, assigned: &Assigned) -> Option<RwLockWriteGuard<'a, ()>> {
+    let guard = node.meta().assigning.try_write().ok()?;
+    (*node.meta().assigned(assigned.group)? == *assigned).then_some(guard)
+}
+
+async fn assign<N: Node>(node: &N, assigned: &Assigned, servers: &[ServerId]) -> Option<u64> {
+    let _unchanged = lock_unchanged(node, assigned)?;
+    node.meta()
+        .commit(&assigned.placed_on(servers), errors::STREAM_NOT_FOUND)
+        .await
+        .ok()
+}
+
+/// The servers in `kept`, and as many of the missing ones as are suitable; `None` if none is.
+async fn add_servers<N: Node>(
+    node: &N,
+    assigned: &Assigned,
+    kept: &[ServerId],
+    excluded: &[ServerId],
+) -> Option<Vec<ServerId>> {
+    let mut config = assigned.config.clone();
+    while usize::try_from(config.num_replicas).is_ok_and(|count| count > kept.len()) {
+        match choose(node, &config, kept, excluded).await {
+            Ok(servers) if kept.iter().all(|id| servers.contains(id)) => return Some(servers),
+            _ => config.num_replicas -= 1,
+        }
+    }
+    None
+}
+
+/// Takes removed servers out of a stream. Without replacements it has fewer replicas until it is refilled.
+async fn replace_removed<N: Node>(node: &N, assigned: &Assigned, cluster: &BTreeSet<ServerId>) -> Option<()> {
+    if moves::is_still_at_origin(node, assigned).await {
+        let _unchanged = lock_unchanged(node, assigned)?;
+        return moves::return_to_origin(node, assigned).await.ok();
+    }
+    let (kept, removed): (Vec<ServerId>, Vec<ServerId>) =
+        assigned.members.iter().partition(|id| cluster.contains(id));
+    let servers = match add_servers(node, assigned, &kept, &removed).await {
+        Some(servers) => servers,
+        None if !kept.is_empty() => kept,
+        // The stream's whole cluster is gone.
+        None => {
+            let mut config = assigned.config.clone();
+            config.num_replicas = 1;
+            choose_near(node, None, None, &config).await.ok()?
+        }
+    };
+    assign(node, assigned, &servers).await.map(drop)
+}
+
+async fn refill_all<N: Node>(node: &N, cluster: &BTreeSet<ServerId>) {
+    let short = sample(node, |s| {
+        s.members.len() < configured_replicas(s).min(cluster.len())
+    });
+    if short.is_empty() {
+        return;
+    }
+    let mut available = ask_all(node, cluster, &rpc::TakesReplicas).await;
+    available.retain(|_, takes| *takes);
+    let available: BTreeSet<ServerId> = available.into_keys().collect();
+    for assigned in short {
+        if !available.is_subset(&assigned.members) {
+            let excluded = Vec::from_iter(&(cluster - &available) - &assigned.members);
+            let _repeated = refill(node, &assigned, &excluded).await;
+        }
+    }
+}
+
+async fn refill<N: Node>(node: &N, assigned: &Assigned, excluded: &[ServerId]) -> Option<()> {
+    let kept = Vec::from_iter(assigned.members.iter().copied());
+    let servers = add_servers(node, assigned, &kept, excluded).await?;
+    // An earlier change has to finish first.
+    let leader = rpc::ask_leader(
+        node,
+        assigned,
+        &rpc::Voters {
+            group: assigned.group,
+        },
+    )
+    .await;
+    leader.filter(|(_, voters)| *voters == assigned.members)?;
+    assign(node, assigned, &servers).await?;
+    tracing::info!(
+        "Stream '{} > {}' has {} of {} replicas: adding {}",
+        assigned.account,
+        assigned.config.name,
+        kept.len(),
+        configured_replicas(assigned),
+        servers.len() - kept.len()
+    );
+    Some(())
+}
+
+/// Drops the servers that a scale-up added before its meta leader was lost, and with it the new configuration.
+async fn shrink<N: Node>(node: &N, assigned: &Assigned) -> Option<u64> {
+    let (leader, _) = rpc::ask_leader(
+        node,
+        assigned,
+        &rpc::Voters {
+            group: assigned.group,
+        },
+    )
+    .await?;
+    let mut servers = by_importance(node, assigned, leader);
+    servers.truncate(configured_replicas(assigned));
+    assign(node, assigned, &servers).await
+}
+
+/// Starts a stream again under a new group: from the longest copy that waits for its import, or else empty.
+pub(crate) async fn recreate<N: Node>(node: &N, request: rpc::Recreate) -> Option<bool> {
+    let rpc::Recreate { group, placed } = request;
+    let assigned = node.meta().assigned(group)?;
+    let (account, name) = (&assigned.account, &assigned.config.name);
+    let imports = rpc::ImportLastSeq {
+        account: account.clone(),
+        name: name.clone(),
+    };
+    let imports = ask_all(node, &node.meta().status().members.all(), &imports).await;
+    let import = imports
+        .into_iter()
+        .filter_map(|(id, last_seq)| Some((last_seq?, id)))
+        .max();
+    let servers = import.map_or_else(
+        || by_importance(node, &assigned, assigned.preferred),
+        |(_, id)| vec![id],
+    );
+    let entry = Entry::Recreate {
+        group,
+        placed,
+        preferred: *servers.first()?,
+        members: servers.into_iter().collect(),
+    };
+    node.meta().commit(&entry, errors::STREAM_NOT_FOUND).await.ok()?;
+    let from = if import.is_some() {
+        "from an imported copy"
+    } else {
+        "without messages"
+    };
+    tracing::error!(
+        "Stream '{account} > {name}' starts again {from}: no server of the cluster has a replica with data"
+    );
+    node.notify(Notice::Recreated(&assigned));
+    Some(true)
+}

@@ -1,0 +1,334 @@
+//! Drives this server's member of a consumer's own group: chooses where it starts, passes its events on, and keeps its log short.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_jetstream::consumer::FOUNDED;
+use natterjack_jetstream::meta::Assigned;
+use natterjack_jetstream::{Effects, GroupEvent, GroupKey, Now, StreamGroup};
+use natterjack_raft::Member;
+use natterjack_raft::member::{Event, JournalLog, Mark, Members, Position, Refusal, ServerId, What};
+use natterjack_store::{EntryBody, LogId, LogIndex};
+
+use super::{MemberEvent, Network, RaftDriver, ReplicaDriver, Restart, Sink, Started};
+use crate::runtime::{AsyncRuntime, TokioRuntime, await_saved};
+use crate::{LEVEL_CONSUMERS, Peer};
+
+/// Time for which the other members of a new group leave the election to its first server.
+const HEAD_START: Duration = Duration::from_secs(2);
+/// Entries after which the state is saved.
+const UNSAVED_MAX: u64 = 4096;
+/// Entries that the log keeps for a member that is away. It continues from a summary otherwise.
+const KEPT_MAX: u64 = 4 * UNSAVED_MAX;
+/// Least time between two checkpoints, and between two attempts to start a member, nanoseconds.
+const RETRY_DELAY_NS: u64 = 1_000_000_000;
+/// Set in the numbers of consumers' groups, and in none of a stream.
+const OF_CONSUMER: u64 = 1 << 63;
+
+/// Number of a consumer's group among all groups of the cluster; `stream` is that of its stream's group.
+pub const fn consumer_group_number(stream: u64, token: u32) -> u64 {
+    OF_CONSUMER | stream << u32::BITS | token as u64
+}
+
+/// Group of the stream that group `number` belongs to, if that is a consumer's.
+pub const fn stream_of(number: u64) -> Option<u64> {
+    if number & OF_CONSUMER == 0 {
+        return None;
+    }
+    Some((number & !OF_CONSUMER) >> u32::BITS)
+}
+
+/// Whether group `number` is that of a stream.
+pub const fn is_stream(number: u64) -> bool {
+    number != crate::meta::META && stream_of(number).is_none()
+}
+
+/// Servers of a stream that may be members of its consumers' groups: none while one of them runs a version without such groups.
+pub fn group_servers(assigned: &Assigned, peers: &[Peer]) -> BTreeSet<ServerId> {
+    let is_old = |peer: &Peer| assigned.members.contains(&peer.id) && peer.is_before(LEVEL_CONSUMERS);
+    if peers.iter().any(is_old) {
+        return BTreeSet::new();
+    }
+    assigned.members.clone()
+}
+
+/// The `staying` servers on which a group may be created now, given the `members` of the stream's group.
+pub fn ready_servers(staying: &BTreeSet<ServerId>, members: &Members, peers: &[Peer]) -> BTreeSet<ServerId> {
+    // A server that was never heard may run an earlier version.
+    let known = peers
+        .iter()
+        .filter(|peer| staying.contains(&peer.id) && peer.level > 0);
+    let is_settled = known.clone().count() == staying.len() && members.are_voting(staying);
+    known
+        .filter(|peer| is_settled && peer.is_online && !peer.should_not_lead)
+        .map(|peer| peer.id)
+        .collect()
+}
+
+const fn log_id(at: Position) -> LogId {
+    LogId {
+        term: at.term,
+        index: at.index,
+    }
+}
+
+/// Mark of a group of `servers` at `at`. Its first entry stands for the members, which never change.
+fn mark_at(at: LogId, servers: &[ServerId]) -> Mark {
+    let position = |at: LogId| Position {
+        term: at.term,
+        index: at.index,
+    };
+    Mark {
+        at: Some(position(at)),
+        members: Members::voting(servers.iter().copied()),
+        members_at: Some(position(FOUNDED)),
+    }
+}
+
+/// State of a stream's replica when it was opened, as far as it concerns consumers' groups.
+#[derive(Debug, Default)]
+pub struct ConsumerStartup {
+    /// The end of the stream's log, until that is applied. The state before it may lack groups that exist, and name some that have ended.
+    awaited: Option<LogIndex>,
+    /// Whether the replica had lost data: logs of groups may be lost with it.
+    may_have_lost: bool,
+}
+
+impl ConsumerStartup {
+    pub fn new<Rt: AsyncRuntime>(stream: &ReplicaDriver<Rt>) -> Self {
+        Self {
+            awaited: stream.last_known(),
+            may_have_lost: stream.member().doubts(),
+        }
+    }
+
+    /// Whether members may start and stop: the stream has applied what its log had, or has lost that to another leader.
+    pub fn is_over<Rt: AsyncRuntime>(&mut self, stream: &ReplicaDriver<Rt>) -> bool {
+        self.awaited
+            .take_if(|end| Some(stream.applied()) >= stream.last_known().min(Some(*end)));
+        self.awaited.is_none() && !stream.is_suspended()
+    }
+
+    /// Opens a group on server `me` from its `log`, which `is_known` if the server had it before. `None` if the group has ended.
+    pub fn open(
+        &self,
+        group: &mut StreamGroup,
+        key: GroupKey,
+        me: ServerId,
+        log: Arc<JournalLog>,
+        is_known: bool,
+        fx: &mut dyn Effects,
+    ) -> Option<ConsumerBase> {
+        let stored = log.log().checkpoint().and_then(|(_, state)| {
+            let (state, mark) = Mark::decode(state).ok()?;
+            Some((log_id(mark?.at?), state.to_vec()))
+        });
+        let mut base = ConsumerBase::choose(group, key, log, stored, fx)?;
+        let is_new = base.mark.at.map(log_id) == Some(FOUNDED) && !is_known;
+        if is_known {
+            base.log.recall(&base.mark, true);
+        } else if !is_new || self.may_have_lost {
+            // The others may rely on a log that this server has lost.
+            base.log.doubt();
+        }
+        if is_new && group.consumer_group(key.consumer)?.servers.first() != Some(&me) {
+            base.election_delay = HEAD_START;
+        }
+        Some(base)
+    }
+}
+
+/// Starting point of a member.
+#[derive(Debug)]
+pub struct ConsumerBase {
+    log: Arc<JournalLog>,
+    mark: Mark,
+    /// The state at the mark.
+    checkpoint: Vec<u8>,
+    pub election_delay: Duration,
+}
+
+impl ConsumerBase {
+    /// Takes the later of this server's `own` state and the summary in the stream.
+    fn choose(
+        group: &mut StreamGroup,
+        key: GroupKey,
+        log: Arc<JournalLog>,
+        own: Option<(LogId, Vec<u8>)>,
+        fx: &mut dyn Effects,
+    ) -> Option<Self> {
+        let own = own.as_ref().map(|(at, state)| (*at, state.as_slice()));
+        let (at, mut checkpoint) = group.open_group(key, own, fx)?;
+        let mark = mark_at(at, &group.consumer_group(key.consumer)?.servers);
+        mark.encode(&mut checkpoint);
+        Some(Self {
+            log,
+            mark,
+            checkpoint,
+            election_delay: Duration::ZERO,
+        })
+    }
+
+    async fn save<Rt: AsyncRuntime>(&self) -> io::Result<()> {
+        let (log, at) = (self.log.log(), self.mark.at.map_or(LogIndex(0), |at| at.index));
+        if log.saved() < at {
+            log.save(at, &self.checkpoint);
+        }
+        await_saved::<Rt, _>(|| ready(Some(log.saved() >= at)))
+            .await
+            .map_err(io::Error::other)
+    }
+
+    /// Starts the first member, for [`ConsumerDriver::new`].
+    ///
+    /// # Errors
+    /// When the log cannot be read or written.
+    pub async fn start<Rt: AsyncRuntime>(
+        self,
+        network: Arc<dyn Network<Rt>>,
+        sink: Sink,
+    ) -> io::Result<RaftDriver<Rt>> {
+        self.save::<Rt>().await?;
+        RaftDriver::start(network, self.log, self.mark, sink).await
+    }
+}
+
+#[derive(Debug)]
+pub struct ConsumerDriver<Rt: AsyncRuntime = TokioRuntime> {
+    key: GroupKey,
+    raft: RaftDriver<Rt>,
+    /// Position of the state that the stream has of the group.
+    applied: Option<Position>,
+    /// Earliest time of the next checkpoint or restart, nanoseconds.
+    due_at: u64,
+}
+
+impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
+    pub fn new(key: GroupKey, mut raft: RaftDriver<Rt>) -> Self {
+        raft.attach();
+        Self {
+            key,
+            applied: raft.member().mark().at,
+            raft,
+            due_at: 0,
+        }
+    }
+
+    /// The member, while it takes part.
+    pub fn member(&self) -> Option<&Arc<Member<Rt>>> {
+        self.raft.is_attached().then(|| self.raft.member())
+    }
+
+    pub const fn is_restarting(&self) -> bool {
+        !self.raft.may_restart()
+    }
+
+    pub fn on_event(&mut self, group: &mut StreamGroup, event: MemberEvent, fx: &mut dyn Effects) {
+        let Some(event) = self.raft.accept(event) else {
+            return;
+        };
+        let member = self.raft.member();
+        let event = match &event {
+            Event::Committed { at, what } => {
+                member.applied(*at);
+                self.applied = member.mark().at;
+                let at = self.applied.map(log_id).unwrap_or_default();
+                let (entry, flight): (&[u8], _) = match what {
+                    What::Own(flight, EntryBody::Command(entry)) => (entry, Some(flight.0)),
+                    What::Body(EntryBody::Command(entry)) => (entry, None),
+                    _ => (&[], None),
+                };
+                match what {
+                    What::Blank { mine, .. } => GroupEvent::Elected { at, is_mine: *mine },
+                    _ => GroupEvent::Committed { at, entry, flight },
+                }
+            }
+            Event::Refused {
+                flight,
+                why: Refusal::NoQuorum,
+            } => GroupEvent::Refused(flight.0),
+            Event::Refused { .. } | Event::Deposed { .. } => GroupEvent::Deposed,
+        };
+
+        group.on_group_event(self.key, event, fx);
+    }
+
+    /// Saves the state when that is due, or replaces a member that cannot continue.
+    pub fn tick(&mut self, group: &mut StreamGroup, now: Now, fx: &mut dyn Effects) -> Option<Restart<Rt>> {
+        // After a failed sync members stay out until the server restarts.
+        if self.is_restarting() || self.due_at > now.mono_ns || self.raft.log().log().failure().is_some() {
+            return None;
+        }
+        let (key, member, log) = (self.key, Arc::clone(self.raft.member()), self.raft.log());
+        let summary = group.consumer_group(key.consumer).map(|group| group.at.index);
+        if !member.has_failed() && member.lacks().is_none_or(|lack| summary < Some(lack.at)) {
+            if save_if_due(&member, log, || group.group_state(key)) {
+                self.due_at = now.mono_ns + RETRY_DELAY_NS;
+            }
+            return None;
+        }
+        self.due_at = now.mono_ns + RETRY_DELAY_NS;
+        group.on_group_event(key, GroupEvent::Deposed, fx);
+        let own = self.applied.map(log_id).zip(group.group_state(key));
+        let base = ConsumerBase::choose(group, key, Arc::clone(log), own, fx)?;
+        self.applied = base.mark.at;
+        let restart = self.raft.restart(base.mark.clone());
+        Some(Box::pin(async move {
+            member.stop().await;
+            base.save::<Rt>().await?;
+            restart.await
+        }))
+    }
+
+    /// Attaches the member of a restart.
+    ///
+    /// # Errors
+    /// When it did not start. A later tick tries again.
+    pub fn install(&mut self, started: io::Result<Started<Rt>>) -> io::Result<()> {
+        self.raft.install(started)
+    }
+}
+
+/// Saves the `state` of `member` and purges its log, if that is long or keeps old files of the journal. Returns whether it did.
+fn save_if_due<Rt: AsyncRuntime>(
+    member: &Member<Rt>,
+    log: &JournalLog,
+    state: impl FnOnce() -> Option<Vec<u8>>,
+) -> bool {
+    let (mark, log) = (member.mark(), log.log());
+    let at = mark.at.map_or(LogIndex(0), |at| at.index);
+    let is_pinning = log.is_pinning();
+    if !is_pinning && at.0.saturating_sub(log.saved().0) < UNSAVED_MAX {
+        return false;
+    }
+    if at > log.saved() {
+        let Some(mut checkpoint) = state() else {
+            return false;
+        };
+        mark.encode(&mut checkpoint);
+        log.save(at, &checkpoint);
+    }
+    let kept =
+        at.0.saturating_sub(log.purged().map_or(0, |purged| purged.index.0));
+    if is_pinning || kept > KEPT_MAX {
+        member.let_go(mark);
+    } else {
+        member.checkpointed(mark);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_name_their_stream() {
+        assert_eq!(stream_of(consumer_group_number(77, u32::MAX)), Some(77));
+        assert_eq!(stream_of(77), None);
+        assert!(consumer_group_number(77, u32::MAX) < consumer_group_number(78, 0));
+    }
+}

@@ -1,0 +1,182 @@
+//! Drivers of raft members. [`RaftDriver`] owns the member of any group; the others add the state of a stream or a consumer.
+
+mod consumer;
+mod replica;
+
+use std::any::Any;
+use std::sync::Arc;
+use std::{fmt, io};
+
+pub use consumer::{
+    ConsumerBase, ConsumerDriver, ConsumerStartup, consumer_group_number, group_servers, is_stream,
+    ready_servers, stream_of,
+};
+use futures_util::future::BoxFuture;
+use natterjack_raft::Member;
+use natterjack_raft::member::{Event, Inbox, JournalLog, Mark};
+use parking_lot::Mutex;
+pub use replica::{Absence, ReplicaDriver};
+
+use crate::runtime::{AsyncRuntime, TokioRuntime};
+
+/// Keeps a member reachable until it is dropped.
+pub type Registration = Box<dyn Any + Send>;
+/// Queues events for the owner of a driver.
+pub type Sink = Arc<dyn Fn(MemberEvent) + Send + Sync>;
+/// Stops a member and starts its successor, for [`RaftDriver::install`].
+pub type Restart<Rt = TokioRuntime> = BoxFuture<'static, io::Result<Started<Rt>>>;
+
+/// Connects the members of one group.
+pub trait Network<Rt: AsyncRuntime = TokioRuntime>: Send + Sync {
+    /// Starts this server's member.
+    fn start(&self, mark: Mark, log: Arc<JournalLog>, inbox: Inbox) -> BoxFuture<'_, io::Result<Member<Rt>>>;
+    /// Registers the member for calls, heartbeats and elections.
+    fn register(&self, member: &Arc<Member<Rt>>) -> Registration;
+}
+
+/// An event, for [`RaftDriver::accept`].
+#[derive(Debug)]
+pub struct MemberEvent {
+    generation: u64,
+    event: Event,
+}
+
+/// A member whose events are held back until it is attached.
+#[derive(Debug)]
+pub struct Started<Rt: AsyncRuntime = TokioRuntime> {
+    pub member: Arc<Member<Rt>>,
+    held: Arc<Mutex<Option<Vec<MemberEvent>>>>,
+}
+
+/// Everything that the members of a driver share.
+struct Launcher<Rt: AsyncRuntime> {
+    network: Arc<dyn Network<Rt>>,
+    log: Arc<JournalLog>,
+    sink: Sink,
+}
+
+impl<Rt: AsyncRuntime> Launcher<Rt> {
+    async fn launch(&self, mark: Mark, generation: u64) -> io::Result<Started<Rt>> {
+        let held = Arc::new(Mutex::new(Some(Vec::new())));
+        let (sink, queue) = (Arc::clone(&self.sink), Arc::clone(&held));
+        let inbox = Box::new(move |event| match &mut *queue.lock() {
+            Some(held) => held.push(MemberEvent { generation, event }),
+            None => sink(MemberEvent { generation, event }),
+        });
+        let member = Arc::new(self.network.start(mark, Arc::clone(&self.log), inbox).await?);
+        Ok(Started { member, held })
+    }
+}
+
+enum Phase {
+    Attached { _registration: Registration },
+    Detached,
+    Restarting,
+    Closed,
+}
+
+/// Starts and replaces this server's member of a group, and drops the events of its predecessors.
+pub struct RaftDriver<Rt: AsyncRuntime = TokioRuntime> {
+    launcher: Arc<Launcher<Rt>>,
+    current: Started<Rt>,
+    generation: u64,
+    phase: Phase,
+}
+
+impl<Rt: AsyncRuntime> fmt::Debug for RaftDriver<Rt> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RaftDriver")
+            .field("generation", &self.generation)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<Rt: AsyncRuntime> RaftDriver<Rt> {
+    /// Starts the first member after `mark`. It takes part once it is [attached](Self::attach).
+    ///
+    /// # Errors
+    /// When the log cannot be read.
+    pub async fn start(
+        network: Arc<dyn Network<Rt>>,
+        log: Arc<JournalLog>,
+        mark: Mark,
+        sink: Sink,
+    ) -> io::Result<Self> {
+        let launcher = Arc::new(Launcher { network, log, sink });
+        let current = launcher.launch(mark, 0).await?;
+        Ok(Self {
+            launcher,
+            current,
+            generation: 0,
+            phase: Phase::Detached,
+        })
+    }
+
+    pub(crate) fn attach(&mut self) {
+        let mut held = self.current.held.lock();
+        held.take().into_iter().flatten().for_each(&*self.launcher.sink);
+        drop(held);
+        self.phase = Phase::Attached {
+            _registration: self.launcher.network.register(self.member()),
+        };
+    }
+
+    /// The latest member, which may have stopped.
+    pub const fn member(&self) -> &Arc<Member<Rt>> {
+        &self.current.member
+    }
+
+    pub fn log(&self) -> &Arc<JournalLog> {
+        &self.launcher.log
+    }
+
+    pub const fn is_attached(&self) -> bool {
+        matches!(self.phase, Phase::Attached { .. })
+    }
+
+    /// Whether no restart is under way, and the driver is not closed.
+    pub const fn may_restart(&self) -> bool {
+        matches!(self.phase, Phase::Attached { .. } | Phase::Detached)
+    }
+
+    /// Returns the event unless its member was detached.
+    pub fn accept(&self, event: MemberEvent) -> Option<Event> {
+        (event.generation == self.generation).then_some(event.event)
+    }
+
+    /// Takes the member out of its group, and returns it to be stopped.
+    pub(crate) fn detach(&mut self) -> Arc<Member<Rt>> {
+        self.generation += 1;
+        self.phase = Phase::Detached;
+        Arc::clone(self.member())
+    }
+
+    /// Replaces the member by one that continues after `mark`.
+    pub(crate) fn restart(&mut self, mark: Mark) -> Restart<Rt> {
+        let old = self.detach();
+        self.phase = Phase::Restarting;
+        let (launcher, generation) = (Arc::clone(&self.launcher), self.generation);
+        Box::pin(async move {
+            old.stop().await;
+            launcher.launch(mark, generation).await
+        })
+    }
+
+    /// Attaches the member of a restart. After an error the driver can be restarted again.
+    pub(crate) fn install(&mut self, started: io::Result<Started<Rt>>) -> io::Result<()> {
+        if matches!(self.phase, Phase::Closed) {
+            let member = started?.member;
+            drop(Rt::spawn(async move { member.stop().await }));
+            return Ok(());
+        }
+        self.phase = Phase::Detached;
+        self.current = started?;
+        self.attach();
+        Ok(())
+    }
+
+    /// Leaves the group for good. The caller stops the member.
+    pub fn close(&mut self) {
+        self.phase = Phase::Closed;
+    }
+}

@@ -1,0 +1,276 @@
+//! Members of the meta group. New servers agree on a first membership; from then on the leader adds each server that comes, and
+//! removes those that an operator names.
+
+mod bootstrap;
+pub mod identity;
+pub mod quorum;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bootstrap::{View, with_servers};
+use natterjack_jsapi::{ApiError, errors};
+use natterjack_raft::member::{Lack, Members, ServerId};
+use natterjack_store::{LogIndex, seeded};
+
+use crate::assignment::moves;
+use crate::meta::{META, install_snapshot};
+use crate::rpc::{self, ask, ask_all};
+use crate::runtime::pause;
+use crate::{Node, Peer};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Rounds between two checks whether this server is still a member.
+const MEMBER_CHECK_ROUNDS: u64 = 4;
+/// Time for which a server that agreed to a bootstrap waits for it.
+const PROMISE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a removed server may join again.
+const REJOIN_DELAY: Duration = Duration::from_secs(300);
+
+/// The bootstrap promise, and recently removed servers. Times are uptimes.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    promised: Option<(ServerId, Duration)>,
+    removed: BTreeMap<ServerId, Duration>,
+}
+
+impl State {
+    /// Promises to join the bootstrap of server `to`, unless another promise holds.
+    fn promise(&mut self, to: ServerId, now: Duration) -> bool {
+        let is_free = self
+            .promised
+            .is_none_or(|(other, at)| other == to || now >= at + PROMISE_TIMEOUT);
+        if is_free {
+            self.promised = Some((to, now));
+        }
+        is_free
+    }
+
+    fn may_join(&mut self, server: ServerId, now: Duration) -> bool {
+        self.removed.retain(|_, at| now < *at + REJOIN_DELAY);
+        !self.removed.contains_key(&server)
+    }
+}
+
+/// The cluster of each online server with JetStream.
+fn candidates(peers: Vec<Peer>) -> BTreeMap<ServerId, String> {
+    let online = peers
+        .into_iter()
+        .filter(|peer| peer.is_online && peer.has_jetstream);
+    online.map(|peer| (peer.id, peer.cluster)).collect()
+}
+
+pub(crate) async fn run<N: Node>(node: Weak<N>) {
+    let (mut last, mut since, mut lost) = (BTreeMap::new(), Duration::ZERO, BTreeSet::new());
+    for round in 0_u64.. {
+        let Some(strong) = node.upgrade() else { return };
+        let (node, meta) = (&*strong, strong.meta());
+        let status = meta.status();
+        if let Some(lack) = status.lacks {
+            tracing::info!(
+                "The list of streams is too far behind for the log: it is copied from another server"
+            );
+            if let Err(why) = install_snapshot(node, lack).await {
+                tracing::warn!(
+                    "The list of streams is too far behind for the log, and cannot be copied: {why}"
+                );
+                pause::<N::Rt>(Duration::from_secs(1)).await;
+            }
+        } else if status.members.all().is_empty() {
+            let online = candidates(node.peers());
+            if online != last {
+                (last, since) = (online.clone(), meta.uptime());
+            }
+            let (routed, without_jetstream) = node.routed().await;
+            let view = View {
+                online,
+                routed: if seeded::has("plain-servers-awaited") {
+                    routed
+                } else {
+                    routed - without_jetstream
+                },
+                clusters: node.settings().gateways,
+                stable_for: meta.uptime() - since,
+                uptime: meta.uptime(),
+            };
+            if view.should_bootstrap(node.me()) {
+                bootstrap(node, view.online.into_keys().collect()).await;
+            }
+        } else if meta.ensure_cluster_id().await.is_some() {
+            add_servers(node).await;
+        } else if round % MEMBER_CHECK_ROUNDS == 0 && status.failure.is_none() {
+            follow_if_removed(node).await;
+        }
+        lost = lost_servers(node, &lost).await;
+        node.set_lost(lost.clone());
+        drop(strong);
+        pause::<N::Rt>(POLL_INTERVAL).await;
+    }
+}
+
+/// Forms the meta group if all of `servers` see the same servers and belong to no other one.
+async fn bootstrap<N: Node>(node: &N, servers: BTreeSet<ServerId>) {
+    let all_agree =
+        |answers: BTreeMap<ServerId, bool>| servers.iter().all(|id| answers.get(id) == Some(&true));
+    let prepare = rpc::PrepareBootstrap {
+        servers: servers.clone(),
+    };
+    let commit = rpc::CommitBootstrap {
+        servers: servers.clone(),
+    };
+    if !all_agree(ask_all(node, &servers, &prepare).await)
+        || !all_agree(ask_all(node, &servers, &commit).await)
+    {
+        return;
+    }
+    tracing::info!("JetStream cluster bootstrapping");
+    let voters = with_servers(&Members::default(), &servers)
+        .voters
+        .into_iter()
+        .flatten();
+    let voters = Members::voting(voters);
+    if let Err(error) = node.meta().member().form(&voters).await {
+        tracing::warn!("JetStream cluster could not be made: {error}");
+    }
+}
+
+/// Whether this server agrees to the bootstrap of `servers` that server `from` proposes.
+pub(crate) fn prepare_bootstrap(node: &impl Node, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
+    let meta = node.meta();
+    let is_new = meta.status().members.all().is_empty();
+    is_new
+        && candidates(node.peers()).keys().eq(servers)
+        && meta.membership.lock().promise(from, meta.uptime())
+}
+
+/// Joins once all of `servers` have agreed. Only then is an empty store known to be new: a server that has lost its disk agrees
+/// too, and may even be the one that proposes.
+pub(crate) fn commit_bootstrap(node: &impl Node, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
+    let joins = prepare_bootstrap(node, from, servers);
+    if joins {
+        node.meta().started_without_log.store(false, Ordering::Relaxed);
+        node.meta().member().trust();
+    }
+    joins
+}
+
+/// Makes every online server a voter, except those that have or may have a meta group of their own.
+async fn add_servers<N: Node>(node: &N) {
+    let (meta, mut online) = (node.meta(), candidates(node.peers()));
+    let known = meta.status().members.all();
+    let new = online.keys().copied().filter(|id| !known.contains(id)).collect();
+    let (answers, own) = (
+        ask_all(node, &new, &rpc::MetaMembers).await,
+        node.settings().cluster,
+    );
+    // A server with another cluster id does not answer, nor does one that is starting. Both are asked again.
+    online.retain(|id, cluster| {
+        let is_ours =
+            |theirs: &BTreeSet<ServerId>| *cluster == own || theirs.is_empty() || !theirs.is_disjoint(&known);
+        (known.contains(id) || answers.get(id).is_some_and(is_ours))
+            && meta.membership.lock().may_join(*id, meta.uptime())
+    });
+    let members = meta.status().members;
+    let wanted = with_servers(&members, &online.into_keys().collect());
+    if wanted != members
+        && let Err(error) = meta.member().change(&wanted).await
+    {
+        tracing::warn!("Servers could not be taken into the JetStream cluster: {error}");
+    }
+}
+
+/// Removes `server` from the cluster, as the meta leader. One that still runs hands its streams over.
+///
+/// # Errors
+/// 10202 while another change is under way, 10008 when this server stops leading.
+pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
+    let meta = node.meta();
+    if node.is_online(server) {
+        moves::evacuate(node, server).await?;
+        let _applied = ask(
+            node,
+            server,
+            &rpc::AwaitApplied {
+                index: meta.applied(),
+            },
+        )
+        .await;
+    }
+    let Members {
+        mut voters,
+        mut learners,
+    } = meta.status().members;
+    let mut voters = voters.pop().unwrap_or_default();
+    voters.remove(&server);
+    learners.remove(&server);
+    meta.membership.lock().removed.insert(server, meta.uptime());
+    let rest = Members {
+        voters: vec![voters],
+        learners,
+    };
+    if meta.member().change(&rest).await.is_err() {
+        meta.membership.lock().removed.remove(&server);
+        return Err(errors::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT);
+    }
+    let _offline = ask(node, server, &rpc::Removed).await;
+    Ok(())
+}
+
+/// The meta leader, also for a removed server, which hears of no election.
+pub(crate) fn leader(node: &impl Node) -> Option<ServerId> {
+    let known = node.meta().status().leader;
+    let claims = |id: &ServerId| node.claims_lead(*id, META);
+    let is_confirmed = |id: &ServerId| claims(id) || node.meta().leads();
+    known
+        .filter(is_confirmed)
+        .or_else(|| node.online().into_iter().find(claims))
+        .or(known)
+}
+
+/// Installs the leader's snapshot if this server was removed: it gets no entries, but has to learn where its streams go.
+async fn follow_if_removed<N: Node>(node: &N) -> Option<()> {
+    let leader = leader(node).filter(|_| !seeded::has("removed-uninformed"))?;
+    ask(node, leader, &rpc::MetaMembers)
+        .await
+        .filter(|members| !members.contains(&node.me()))?;
+    let index = ask(node, leader, &rpc::MetaIndex)
+        .await?
+        .filter(|index| *index > node.meta().applied())?;
+    install_snapshot(
+        node,
+        Lack {
+            leader,
+            at: LogIndex(index),
+        },
+    )
+    .await
+    .ok()
+}
+
+/// The silent servers that were removed; `known` is the last result.
+async fn lost_servers<N: Node>(node: &N, known: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
+    let silent = node.silent();
+    let removed = || &silent - &node.meta().status().members.all();
+    // A server that has only just joined may be missing in an outdated membership.
+    if !removed().is_subset(known) && rpc::sync_with_leader(node).await {
+        removed()
+    } else {
+        &removed() & known
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_promise_and_a_removal_hold_for_their_time() {
+        let mut state = State::default();
+        assert!(state.promise(1, Duration::ZERO) && state.promise(1, Duration::ZERO));
+        assert!(!state.promise(3, Duration::ZERO) && state.promise(3, PROMISE_TIMEOUT));
+        state.removed.insert(7, Duration::ZERO);
+        assert!(!state.may_join(7, Duration::ZERO) && state.may_join(7, REJOIN_DELAY));
+    }
+}

@@ -1,0 +1,187 @@
+//! Which lost voters count as agreeing, so that the survivors of a group can elect a leader and change its members. Entries that
+//! only the lost voters had are gone then, so each rule follows an operator's request.
+//!
+//! That is for the meta group and consumers' groups. An outdated replica of a stream could elect itself this way, so streams are
+//! [recovered](crate::reconcile::recovery) instead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use natterjack_raft::member::{Heard, Members, ServerId, Status, agree_for_lost, report_lost};
+
+use crate::driver::is_stream;
+use crate::{LEVEL_RECOVERY, Peer};
+
+/// A rescue ends after this long at the latest.
+pub const RESCUE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Silence after which a removed server counts as lost. One that still runs hands its replicas over.
+pub const LOST_AFTER: Duration = Duration::from_secs(3);
+
+/// Whether all online servers take part in the recovery of streams.
+pub fn manages_recovery(peers: &[Peer]) -> bool {
+    !peers
+        .iter()
+        .any(|peer| peer.is_online && peer.is_before(LEVEL_RECOVERY))
+}
+
+/// The servers that an operator has given up.
+#[derive(Debug, Clone, Copy)]
+pub struct Losses<'a> {
+    pub peers: &'a [Peer],
+    /// Silent servers that were removed from the cluster.
+    pub removed: &'a BTreeSet<ServerId>,
+    pub is_rescuing: bool,
+}
+
+impl Losses<'_> {
+    fn online(&self) -> BTreeSet<ServerId> {
+        self.peers
+            .iter()
+            .filter(|peer| peer.is_online)
+            .map(|peer| peer.id)
+            .collect()
+    }
+
+    /// Voters of `group` that count as agreeing.
+    fn stand_ins(&self, group: u64, members: &Members) -> BTreeSet<ServerId> {
+        if is_stream(group) && manages_recovery(self.peers) {
+            BTreeSet::new()
+        } else if self.is_rescuing {
+            in_rescue(members, &self.online())
+        } else {
+            after_removal(members, &(self.removed - &self.online()))
+        }
+    }
+
+    /// Answers `request` of `group` in place of server `to`, if that is lost.
+    pub fn answer(
+        &self,
+        to: ServerId,
+        group: u64,
+        members: &Members,
+        request: &Bytes,
+    ) -> Option<io::Result<Bytes>> {
+        if !(self.is_rescuing || self.removed.contains(&to)) || self.online().contains(&to) {
+            return None;
+        }
+        if self.stand_ins(group, members).contains(&to) {
+            return Some(agree_for_lost(request.clone()));
+        }
+        report_lost(request.clone()).map(Ok)
+    }
+
+    /// Makes the elections of `group` take servers that count as agreeing for online ones.
+    pub fn add_stand_ins(
+        &self,
+        group: u64,
+        members: &Members,
+        heard: &mut BTreeMap<ServerId, Heard>,
+        now: Duration,
+    ) {
+        for id in self.stand_ins(group, members) {
+            let heard = heard.entry(id).or_default();
+            (heard.at, heard.refuses, heard.leads) = (now, false, false);
+        }
+    }
+}
+
+/// The server that answers requests for a group without a quorum; `None` if it has one.
+pub fn responder(members: &Members, online: &BTreeSet<ServerId>) -> Option<ServerId> {
+    let first = members.all().intersection(online).next().copied();
+    first.filter(|_| !members.has_quorum(|id| online.contains(&id)))
+}
+
+/// As many lost voters as the survivors lack for a quorum. Every survivor is then needed for each vote and commit, so none of
+/// their entries is lost, and no two leaders can be elected among them.
+fn stand_ins(voters: &BTreeSet<ServerId>, is_lost: impl Fn(&ServerId) -> bool) -> Vec<ServerId> {
+    let mut lost: Vec<ServerId> = voters.iter().copied().filter(is_lost).collect();
+    let survivors = voters.len() - lost.len();
+    lost.truncate((voters.len() / 2 + 1).saturating_sub(survivors));
+    lost
+}
+
+/// During a rescue, every server that is not `online` is lost.
+fn in_rescue(members: &Members, online: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
+    let sets = members.voters.iter();
+    sets.flat_map(|set| stand_ins(set, |id| !online.contains(id)))
+        .collect()
+}
+
+/// Otherwise only offline servers that were `removed` from the cluster are, and only beside a survivor.
+fn after_removal(members: &Members, removed: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
+    let sets = members.voters.iter().filter(|set| !set.is_subset(removed));
+    sets.flat_map(|set| stand_ins(set, |id| removed.contains(id)))
+        .collect()
+}
+
+/// Whether a group may need a rescue. Most of its voters being online is not enough: one that has lost its disk does not vote
+/// until it has asked all others.
+#[must_use]
+pub fn needs_rescue(status: &Status, online: &BTreeSet<ServerId>) -> bool {
+    let has_leader = status.leader.is_some_and(|leader| online.contains(&leader));
+    !in_rescue(&status.members, online).is_empty() || (!has_leader && status.doubts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_remaining_server_answers_without_a_quorum() {
+        let five = Members::voting([1, 2, 3, 4, 5]);
+        assert_eq!(responder(&five, &[2, 4, 5].into()), None);
+        assert_eq!(responder(&five, &[4, 2, 9].into()), Some(2));
+        assert_eq!(responder(&Members::voting([1, 2]), &[2].into()), Some(2));
+        let changing = Members {
+            voters: vec![[1, 2, 3].into(), [3, 4, 5].into()],
+            learners: BTreeSet::new(),
+        };
+        assert_eq!(responder(&changing, &[1, 2, 3].into()), Some(1));
+    }
+
+    #[test]
+    fn a_rescue_counts_no_more_servers_than_a_quorum_lacks() {
+        let members = Members::voting([1, 2, 3, 4, 5]);
+        let lost = |online: &[u64]| in_rescue(&members, &online.iter().copied().collect());
+        assert_eq!(lost(&[1, 2, 3]), BTreeSet::new());
+        assert_eq!(lost(&[2, 5]), BTreeSet::from([1]));
+        assert_eq!(lost(&[5]), BTreeSet::from([1, 2]));
+        let mut joint = Members::voting([1, 2, 3]);
+        joint.voters.push([1, 4].into());
+        assert_eq!(in_rescue(&joint, &[1].into()), BTreeSet::from([2, 4]));
+    }
+
+    #[test]
+    fn after_any_removal_the_survivors_have_a_quorum_and_stand_ins_replace_none_of_them() {
+        for size in 1..=5 {
+            let members = Members::voting(0..size);
+            for bits in 0..1_u64 << size {
+                let removed = (0..size).filter(|id| bits >> id & 1 == 1).collect();
+                let (agreeing, survivors) = (after_removal(&members, &removed), &members.all() - &removed);
+                let all = &agreeing | &survivors;
+                assert_eq!(members.has_quorum(|id| all.contains(&id)), !survivors.is_empty());
+                let is_needed = |absent: &u64| !members.has_quorum(|id| id != *absent && all.contains(&id));
+                assert!(agreeing.is_empty() || survivors.iter().all(is_needed));
+            }
+        }
+    }
+
+    #[test]
+    fn a_new_disk_without_a_leader_may_need_a_rescue_although_most_voters_are_online() {
+        let led_by = |leader, doubts| Status {
+            doubts,
+            leader: Some(leader),
+            members: Members::voting([1, 2, 3]),
+            ..Status::default()
+        };
+        assert!(needs_rescue(&led_by(2, true), &[1, 3].into()));
+        assert!(
+            !needs_rescue(&led_by(2, false), &[1, 3].into()),
+            "an ordinary election"
+        );
+        assert!(!needs_rescue(&led_by(1, true), &[1, 3].into()));
+        assert!(needs_rescue(&led_by(1, false), &[1].into()));
+    }
+}

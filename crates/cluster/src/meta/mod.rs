@@ -1,0 +1,385 @@
+//! This server's member of the meta group: proposes changes of the assignments, and applies committed ones in the order of the log.
+
+mod snapshots;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use natterjack_jetstream::meta::{Applied, Assigned, Entry, Registry};
+use natterjack_jsapi::{ApiError, GoTime, errors};
+use natterjack_raft::Member;
+use natterjack_raft::member::{Event, Flight, JournalLog, LogStorage as _, Mark, ServerId, Status, What};
+use natterjack_store::{EntryBody, LogIndex, seeded};
+use openraft_rt::Instant as _;
+use parking_lot::Mutex;
+pub use snapshots::Saving;
+pub(crate) use snapshots::install_snapshot;
+use tokio::sync::{Notify, RwLock, mpsc, oneshot};
+
+use crate::driver::{MemberEvent, Network, RaftDriver};
+use crate::membership::{self, identity};
+use crate::runtime::{AsyncRuntime, TokioRuntime, random, within};
+use crate::{Node, Notice, reconcile};
+
+/// Number of the meta group among all groups of the cluster.
+pub const META: u64 = 0;
+/// Longest wait for a commit; then the outcome is unknown.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Events of the meta group's member.
+pub type Events = mpsc::UnboundedReceiver<MemberEvent>;
+
+#[derive(Debug, Default)]
+struct State {
+    registry: Registry,
+    /// The term this server leads in.
+    leads: Option<u64>,
+    /// When the last term began.
+    elected: Option<GoTime>,
+    /// Proposers, which get the index of their entry and its outcome.
+    waiting: BTreeMap<u64, oneshot::Sender<(u64, Applied)>>,
+    proposals: u64,
+    saving: Saving,
+    /// Term of the first leader since the start, and the last entry known to be committed before that contact.
+    first_contact: Option<(u64, u64)>,
+}
+
+impl State {
+    fn step_down(&mut self) {
+        self.leads = None;
+        self.waiting.clear();
+    }
+}
+
+/// The meta group as this server sees it, and the volatile state of the control plane.
+#[derive(Debug)]
+pub struct MetaState<Rt: AsyncRuntime = TokioRuntime> {
+    pub(crate) me: ServerId,
+    driver: Mutex<RaftDriver<Rt>>,
+    log: Arc<JournalLog>,
+    state: Mutex<State>,
+    applied: AtomicU64,
+    changed: Notify,
+    unreadable: AtomicU64,
+    cluster_id: AtomicU64,
+    /// The same for each proposal of a cluster id, since an earlier one may still be committed.
+    id_seed: u64,
+    started: Rt::Instant,
+    /// Last entry that this server had when it started.
+    pub(crate) known_at_start: u64,
+    /// Whether the log was missing or damaged then.
+    pub(crate) started_without_log: AtomicBool,
+    has_reached_leader: AtomicBool,
+    pub(crate) has_stopped: AtomicBool,
+    /// Shared by requests that change assignments, and exclusive for a repair, which never waits for it.
+    pub(crate) assigning: RwLock<()>,
+    pub(crate) membership: Mutex<membership::State>,
+    pub(crate) reconciler: reconcile::State,
+}
+
+impl<Rt: AsyncRuntime> MetaState<Rt> {
+    /// Reads the last snapshot. The member takes part once [`join`] is called.
+    ///
+    /// # Errors
+    /// When the log or the snapshot cannot be read.
+    pub async fn open(
+        me: ServerId,
+        log: Arc<JournalLog>,
+        network: Arc<dyn Network<Rt>>,
+    ) -> io::Result<(Self, Events)> {
+        let (registry, mark) = match log.log().checkpoint() {
+            None => (Registry::default(), Mark::default()),
+            Some((_, state)) => {
+                let (state, mark) = Mark::decode(state)?;
+                let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the list of streams is damaged");
+                (
+                    Registry::decode(&state).ok_or_else(damaged)?,
+                    mark.unwrap_or_default(),
+                )
+            }
+        };
+        if let Some(why) = log.log().damage() {
+            tracing::error!("The list of streams is taken from other servers, as {why}");
+        } else if log.extent().vote.is_none() {
+            // Either the server is new, or its disk is: then others may count on data that it has lost.
+            log.doubt();
+        }
+        // unbounded: a member pauses while many of its events are not applied.
+        let (sender, events) = mpsc::unbounded_channel();
+        let sink = Arc::new(move |event| drop(sender.send(event)));
+        let applied = mark.at.map_or(0, |at| at.index.0);
+        let driver = RaftDriver::start(network, Arc::clone(&log), mark, sink).await?;
+        let meta = Self {
+            me,
+            driver: Mutex::new(driver),
+            cluster_id: AtomicU64::new(identity::stored(&registry, log.as_ref())?),
+            id_seed: random::<Rt>(),
+            state: Mutex::new(State {
+                registry,
+                ..State::default()
+            }),
+            applied: AtomicU64::new(applied),
+            changed: Notify::new(),
+            unreadable: AtomicU64::new(0),
+            started: Rt::Instant::now(),
+            known_at_start: log.extent().last.map_or(0, |at| at.index.0),
+            started_without_log: AtomicBool::new(log.doubts()),
+            log,
+            has_reached_leader: AtomicBool::new(false),
+            has_stopped: AtomicBool::new(false),
+            assigning: RwLock::default(),
+            membership: Mutex::default(),
+            reconciler: reconcile::State::default(),
+        };
+        Ok((meta, events))
+    }
+
+    /// Time since JetStream started.
+    pub fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    pub fn read<T>(&self, read: impl FnOnce(&Registry) -> T) -> T {
+        read(&self.state.lock().registry)
+    }
+
+    pub fn assigned(&self, group: u64) -> Option<Arc<Assigned>> {
+        self.read(|registry| registry.group(group).cloned())
+    }
+
+    /// Whether this server is the meta leader.
+    pub fn leads(&self) -> bool {
+        self.state.lock().leads.is_some()
+    }
+
+    pub fn leads_since(&self) -> Option<GoTime> {
+        let state = self.state.lock();
+        state.leads.and(state.elected)
+    }
+
+    pub fn member(&self) -> Arc<Member<Rt>> {
+        Arc::clone(self.driver.lock().member())
+    }
+
+    pub fn status(&self) -> Status {
+        let mut status = self.member().status();
+        if let Some(at) = self.unreadable() {
+            status.failure = Some(format!("entry {at} of the list of streams is of a later version"));
+            (status.leader, status.leads, status.serves, status.lacks) = (None, false, false, None);
+        }
+        status
+    }
+
+    /// Index of the last applied entry.
+    pub fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    fn set_applied(&self, at: LogIndex) {
+        self.applied.store(at.0, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until the entry at `index` is applied here.
+    pub async fn has_applied(&self, index: u64) {
+        loop {
+            let changed = self.changed.notified();
+            if self.applied() >= index {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Whether the entries that were committed before this server started are applied. Later ones do not count, or a busy cluster
+    /// would seem unhealthy.
+    pub fn has_caught_up(&self) -> bool {
+        let member = self.member();
+        if member.doubts() || member.lacks().is_some() {
+            return false;
+        }
+        let is_there = self.leads()
+            || member
+                .leader_commit()
+                .is_some_and(|commit| commit.0 <= self.applied());
+        self.has_reached_leader.fetch_or(is_there, Ordering::Relaxed) || is_there
+    }
+
+    /// Whether the entry at `index` may be from before this server started, and so may be outdated or carried out already.
+    pub(crate) fn may_predate_start(&self, index: u64) -> bool {
+        self.state
+            .lock()
+            .first_contact
+            .is_none_or(|(_, upto)| index <= upto)
+    }
+
+    /// Commits `entry`, and returns its index once it is applied here.
+    ///
+    /// # Errors
+    /// `void` if the entry's condition does not hold, or 10008 when this server does not lead: the entry may still be committed.
+    pub async fn commit(&self, entry: &Entry, void: ApiError) -> Result<u64, ApiError> {
+        match within::<Rt, _>(COMMIT_TIMEOUT + self.member().answer_delay(), self.propose(entry))
+            .await
+            .flatten()
+        {
+            Some((index, Applied::Done)) => Ok(index),
+            Some((_, Applied::Void)) => Err(void),
+            None => Err(errors::CLUSTER_NOT_AVAIL),
+        }
+    }
+
+    /// Proposes `entry`, and returns its index and outcome; `None` when this server does not lead, or stops leading meanwhile.
+    pub async fn propose(&self, entry: &Entry) -> Option<(u64, Applied)> {
+        let term = self.ensure_cluster_id().await?;
+        self.propose_in(term, entry).await
+    }
+
+    /// Commits an id for a cluster that has none, which comes before any stream. Returns the term that this server leads in.
+    pub(crate) async fn ensure_cluster_id(&self) -> Option<u64> {
+        let (term, entry) = {
+            let state = self.state.lock();
+            (
+                state.leads?,
+                identity::missing_entry(&state.registry, self.id_seed),
+            )
+        };
+        if let Some(entry) = entry {
+            self.propose_in(term, &entry).await?;
+        }
+        Some(term)
+    }
+
+    async fn propose_in(&self, term: u64, entry: &Entry) -> Option<(u64, Applied)> {
+        let (sender, receiver) = oneshot::channel();
+        let flight = {
+            let mut state = self.state.lock();
+            state.leads.filter(|leads| *leads == term)?;
+            state.proposals += 1;
+            let flight = state.proposals;
+            state.waiting.insert(flight, sender);
+            flight
+        };
+        self.member()
+            .propose(term, EntryBody::Command(entry.encode()), Flight(flight));
+        receiver.await.ok()
+    }
+
+    fn on_event(&self, node: &impl Node, event: MemberEvent) {
+        let mut state = self.state.lock();
+        let event = self.driver.lock().accept(event);
+        match event {
+            Some(Event::Committed { at, what }) => {
+                if self.apply(node, &mut state, at, what).is_none() {
+                    return self.stop_before(&mut state, at);
+                }
+                let member = self.member();
+                member.applied(at);
+                let first = || (member.status().term, member.first_commit().unwrap_or(0));
+                let (term, upto) = state.first_contact.get_or_insert_with(first);
+                // A new leader does not know at once how far its predecessor has committed.
+                if member.mark().at.is_some_and(|applied| applied.term < *term) {
+                    *upto = at.0.max(*upto);
+                }
+                if self.update_cluster_id(node, &state.registry) {
+                    // After a restart the id is needed before any leader confirms entries of the log.
+                    self.write_snapshot(&state.registry);
+                }
+                self.set_applied(at);
+            }
+            Some(Event::Refused { flight, .. }) => drop(state.waiting.remove(&flight.0)),
+            Some(Event::Deposed { term }) if state.leads == Some(term) => state.step_down(),
+            Some(Event::Deposed { .. }) | None => {}
+        }
+    }
+
+    /// Returns whether `registry` has brought the id.
+    fn update_cluster_id(&self, node: &impl Node, registry: &Registry) -> bool {
+        let id = identity::of(registry).filter(|id| self.cluster_id.swap(*id, Ordering::AcqRel) != *id);
+        id.inspect(|id| node.notify(Notice::ClusterId(*id))).is_some()
+    }
+
+    /// Stops the member before entry `at`, which this version cannot read. Skipping it would give this server another state than
+    /// the others for good; this way a later version continues from there.
+    fn stop_before(&self, state: &mut State, at: LogIndex) {
+        tracing::error!(
+            "Entry {at} of the list of streams is of a later version: this server follows the list no further until it is upgraded"
+        );
+        let member = self.driver.lock().detach();
+        drop(Rt::spawn(async move { member.stop().await }));
+        self.unreadable.store(at.0, Ordering::Relaxed);
+        state.step_down();
+    }
+
+    /// The entry of a later version at which the member has stopped.
+    pub fn unreadable(&self) -> Option<LogIndex> {
+        Some(LogIndex(self.unreadable.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
+    }
+
+    /// Returns `None` for an entry of a later version.
+    fn apply(&self, node: &impl Node, state: &mut State, at: LogIndex, what: What) -> Option<()> {
+        let (flight, bytes) = match what {
+            What::Own(flight, EntryBody::Command(bytes)) => (Some(flight), bytes),
+            What::Body(EntryBody::Command(bytes)) => (None, bytes),
+            What::Blank { term, mine } => {
+                state.step_down();
+                state.leads = mine
+                    .then_some(term)
+                    .inspect(|term| node.notify(Notice::Elected(*term)));
+                state.elected = Some(node.wall_clock());
+                return Some(());
+            }
+            _ => return Some(()),
+        };
+        let entry = Entry::decode(&bytes)?;
+        let before = entry
+            .group()
+            .and_then(|group| state.registry.group(group).cloned());
+        let is_skipped =
+            seeded::has("placement-unreplicated") && flight.is_none() && matches!(entry, Entry::Place { .. });
+        let applied = if is_skipped {
+            Applied::Void
+        } else {
+            state.registry.apply(at.0, entry)
+        };
+        if let Some(before) = before {
+            node.notify(
+                state
+                    .registry
+                    .group(before.group)
+                    .map_or(Notice::Unassigned(&before), |now| Notice::Assigned(now)),
+            );
+        }
+        if let Some(created) = state.registry.group(at.0) {
+            node.notify(Notice::Assigned(created));
+        }
+        state.saving.count(bytes.len(), self.uptime());
+        if let Some(waiting) = flight.and_then(|flight| state.waiting.remove(&flight.0)) {
+            let _gone = waiting.send((at.0, applied));
+        }
+        Some(())
+    }
+}
+
+/// Tells `node` the stored state, and attaches its member.
+pub fn join(node: &impl Node) {
+    let meta = node.meta();
+    node.notify(Notice::ClusterId(meta.cluster_id.load(Ordering::Acquire)));
+    meta.read(|registry| {
+        registry
+            .streams()
+            .for_each(|assigned| node.notify(Notice::Assigned(assigned)))
+    });
+    meta.driver.lock().attach();
+}
+
+/// Applies committed entries.
+pub(crate) async fn run<N: Node>(node: Weak<N>, mut events: Events) {
+    while let Some(event) = events.recv().await
+        && let Some(node) = node.upgrade()
+    {
+        node.meta().on_event(&*node, event);
+    }
+}

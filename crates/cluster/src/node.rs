@@ -1,0 +1,195 @@
+//! The interface between the control plane and the server that it runs in.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use natterjack_jetstream::meta::{Assigned, Assignment};
+use natterjack_jetstream::{Now, StreamGroup};
+use natterjack_jsapi::GoTime;
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_raft::Member;
+use natterjack_raft::member::{Lack, Position, ServerId, Status};
+use natterjack_store::GroupId;
+
+use crate::Peer;
+use crate::driver::ReplicaDriver;
+use crate::meta::MetaState;
+use crate::reconcile::Opening;
+use crate::runtime::AsyncRuntime;
+
+/// The handler that a call to another server goes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    /// [`crate::rpc::answer`]
+    Requests,
+    /// [`crate::reconcile::snapshots::answer`]
+    Snapshots,
+}
+
+/// Configuration of a server.
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    pub cluster: String,
+    /// Clusters that its gateways name.
+    pub gateways: BTreeSet<String>,
+    pub unique_tag: String,
+    pub max_ha_assets: usize,
+    /// Bytes for streams on disk and in memory.
+    pub capacity: (u64, u64),
+}
+
+/// An event that the server has to follow or announce.
+#[derive(Debug, Clone, Copy)]
+pub enum Notice<'a> {
+    /// A stream was created or changed. The meta state is locked meanwhile.
+    Assigned(&'a Assigned),
+    /// A stream left the meta state, which is locked meanwhile.
+    Unassigned(&'a Assigned),
+    /// This server has another [cluster id](crate::membership::identity).
+    ClusterId(u64),
+    /// This server leads the meta group in this term.
+    Elected(u64),
+    /// This server was removed from the cluster.
+    Removed,
+    /// A stream starts again empty.
+    Recreated(&'a Assigned),
+    /// A stream is about to continue from this server's copy, whose log ends there.
+    Promoting(&'a Assigned, Position),
+    /// This server has copied a group's snapshot.
+    Copied(u64),
+    /// The repair of a group's replica has failed.
+    RepairFailed(u64),
+}
+
+/// Fate of the files of a replica that is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disposal {
+    Delete,
+    /// They are kept for the operator, because they may have messages that no other copy has.
+    SetAside,
+}
+
+/// A job on a replica that concerns its content, not its servers.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Task {
+    /// Give the stream its assigned configuration.
+    Configure(Arc<Assigned>),
+    /// Delete the consumers that were deleted while the stream had no leader.
+    ApplyTombstones,
+    /// Compare the replica with the others.
+    Compare,
+}
+
+/// An open replica.
+pub trait LocalReplica<Rt: AsyncRuntime>: Send + Sync + 'static {
+    /// Account and name of the stream.
+    fn name(&self) -> (String, String);
+    fn created(&self) -> GoTime;
+    fn config(&self) -> Arc<StreamConfig>;
+    /// Version of the configuration that the stream has refused, or 0.
+    fn refused_version(&self) -> u64;
+    fn messages(&self) -> u64;
+    /// Whether it serves clients as the stream's leader.
+    fn is_leader(&self) -> bool;
+    /// `None` while it is suspended.
+    fn member(&self) -> Option<Arc<Member<Rt>>>;
+    /// The snapshot that it needs or is copying.
+    fn lack(&self) -> Option<Lack>;
+    /// Whether it is damaged or has diverged, and a repair is due.
+    fn needs_repair(&self) -> bool;
+    fn has_diverged(&self) -> bool;
+    /// Servers of its consumers' own groups.
+    fn consumer_servers(&self) -> BTreeSet<ServerId>;
+    /// Runs `work` in the stream's task; `None` once that has ended.
+    fn drive<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut ReplicaDriver<Rt>, &mut StreamGroup, Now) -> T + Send + 'static,
+    ) -> BoxFuture<'_, Option<T>>;
+    /// Stops serving, and calls [`ReplicaDriver::suspend`].
+    fn suspend(&self, lack: Option<Lack>) -> BoxFuture<'_, Option<Arc<Member<Rt>>>>;
+    /// Carries out [`ReplicaDriver::resume`].
+    fn resume(&self);
+
+    fn raft_status(&self) -> Status {
+        self.member().map(|member| member.status()).unwrap_or_default()
+    }
+}
+
+/// One server of a cluster.
+pub trait Node: Send + Sync + 'static {
+    type Rt: AsyncRuntime;
+    type Replica: LocalReplica<Self::Rt>;
+
+    fn meta(&self) -> &MetaState<Self::Rt>;
+    fn settings(&self) -> Settings;
+    fn wall_clock(&self) -> GoTime;
+    /// Whether its disk takes entries.
+    fn can_write(&self) -> bool;
+    /// Runs `work`, which reads files, without holding up other tasks.
+    fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T;
+    fn notify(&self, notice: Notice<'_>);
+    /// Periodic work of the server, which runs between two plans of the reconciler.
+    fn poll(&self) -> BoxFuture<'_, ()>;
+
+    /// All servers heard of since the start, and this one, by id.
+    fn peers(&self) -> Vec<Peer>;
+    fn is_online(&self, server: ServerId) -> bool;
+    /// Whether `server` is online, and its last heartbeat said that it leads `group`.
+    fn claims_lead(&self, server: ServerId, group: u64) -> bool;
+    /// Other servers that the routes name, and how many of them are known to have no JetStream.
+    fn routed(&self) -> BoxFuture<'_, (usize, usize)>;
+    /// Calls a server, which may be this one.
+    fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>>;
+    fn is_rescuing(&self) -> bool;
+    /// Servers that groups here may wait for, and that have been silent for [a while](crate::membership::quorum::LOST_AFTER).
+    fn silent(&self) -> BTreeSet<ServerId>;
+    /// Names the silent servers that were removed from the cluster.
+    fn set_lost(&self, lost: BTreeSet<ServerId>);
+
+    fn replica(&self, group: u64) -> Option<Self::Replica>;
+    /// All open replicas, by ascending group.
+    fn replicas(&self) -> Vec<(u64, Self::Replica)>;
+    /// Groups with a replica on disk, open or not.
+    fn stored(&self) -> Vec<u64>;
+    /// The store's number for the replica of `group`.
+    fn local_id(&self, group: u64) -> Option<GroupId>;
+    /// Opens or creates a replica.
+    fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>>;
+    fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()>;
+    /// Disposes of a replica that is not open, as [`crate::reconcile::cleanup::disposal`] decides.
+    fn dispose_stored(&self, group: u64) -> BoxFuture<'_, Result<(), String>>;
+    /// Hands the leadership of a stream to one of `peers`.
+    fn hand_over_replica(
+        &self,
+        replica: Self::Replica,
+        peers: Vec<Peer>,
+    ) -> BoxFuture<'_, Result<(), String>>;
+    /// Groups whose replicas are due for [`Task::Compare`].
+    fn due_comparisons(&self) -> Vec<u64>;
+    fn run_task(&self, group: u64, replica: Self::Replica, task: Task) -> BoxFuture<'_, Result<(), String>>;
+
+    /// Streams from before this server joined the cluster, which the cluster does not have yet.
+    fn imports(&self) -> Vec<Assignment>;
+    fn import_last_seq(&self, account: &str, name: &str) -> Option<u64>;
+    /// Records that an imported stream is a replica from now on.
+    fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>>;
+
+    fn me(&self) -> ServerId {
+        self.meta().me
+    }
+
+    /// Online servers, this one included.
+    fn online(&self) -> BTreeSet<ServerId> {
+        let peers = self.peers().into_iter();
+        peers.filter(|peer| peer.is_online).map(|peer| peer.id).collect()
+    }
+
+    /// Whether the reconciler [recovers](crate::reconcile::recovery) streams. Beside a server of an earlier version their raft
+    /// members do, by that version's rules.
+    fn manages_recovery(&self) -> bool {
+        crate::membership::quorum::manages_recovery(&self.peers())
+    }
+}

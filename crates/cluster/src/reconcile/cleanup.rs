@@ -1,0 +1,44 @@
+//! Disposes of the stored replicas of streams that left the meta state while this server was off.
+
+use std::sync::Weak;
+
+use natterjack_jetstream::meta::Registry;
+use natterjack_jsapi::GoTime;
+use natterjack_store::seeded;
+
+use super::RETRY_DELAY;
+use crate::runtime::pause;
+use crate::{Disposal, Node, rpc};
+
+/// Decides on the replica of a `group` without an assignment. It is deleted only if its stream, `created` then, is known to be deleted.
+pub fn disposal(registry: &Registry, group: u64, created: Option<GoTime>) -> Disposal {
+    if created.is_some_and(|created| registry.is_gone(group, created)) || seeded::has("unknown-deleted") {
+        Disposal::Delete
+    } else {
+        Disposal::SetAside
+    }
+}
+
+/// Runs until every replica that was stored at the start is open or gone.
+pub(crate) async fn run<N: Node>(node: Weak<N>) {
+    let mut left = node.upgrade().map(|node| node.stored()).unwrap_or_default();
+    while let Some(node) = node.upgrade().filter(|_| !left.is_empty()) {
+        let meta = node.meta();
+        let is_current = rpc::sync_with_leader(&*node).await;
+        for group in std::mem::take(&mut left) {
+            let must_wait = !is_current
+                || meta.assigned(group).is_some()
+                || meta.reconciler.opening.lock().contains(&group);
+            if node.replica(group).is_some() || node.local_id(group).is_none() {
+                continue;
+            }
+            if must_wait {
+                left.push(group);
+            } else if let Err(why) = node.dispose_stored(group).await {
+                tracing::warn!("The replica of group {group} stays on disk: {why}");
+            }
+        }
+        drop(node);
+        pause::<N::Rt>(RETRY_DELAY).await;
+    }
+}

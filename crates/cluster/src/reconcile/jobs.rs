@@ -1,0 +1,193 @@
+//! Carries out the jobs of a plan.
+
+use std::time::Duration;
+
+use natterjack_jetstream::meta::Assigned;
+use natterjack_raft::member::{ChangeError, Lack};
+use natterjack_store::seeded;
+
+use super::plan::{Job, Step, next_step};
+use super::recovery::Holding;
+use super::{POLL_INTERVAL, cleanup, opening, recovery, snapshots};
+use crate::driver::group_servers;
+use crate::rpc::{self, ask, ask_all, confirm};
+use crate::runtime::{pause, within};
+use crate::{Disposal, LocalReplica as _, Node, Notice, Task, leadership};
+
+/// Longest time for one round of a change of members.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a job whose effect shows only a moment later.
+const SETTLE_DELAY: Duration = Duration::from_millis(20);
+
+pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), String> {
+    let Some(replica) = node.replica(group) else {
+        return match job {
+            Job::Open(assigned) => opening::open(node, assigned).await,
+            _ => Ok(()),
+        };
+    };
+    match job {
+        Job::Open(_) => {}
+        Job::Close => match node
+            .meta()
+            .read(|registry| cleanup::disposal(registry, group, Some(replica.created())))
+        {
+            Disposal::Delete => node.close(group, Disposal::Delete).await,
+            Disposal::SetAside => set_aside(node, group, &replica).await,
+        },
+        Job::SetAside => set_aside(node, group, &replica).await,
+        Job::Leave(assigned) => leave(node, &assigned, &replica).await?,
+        Job::ChangeMembers(assigned) => change_members(node, &assigned, replica).await?,
+        Job::InstallSnapshot => install_snapshot(node, group, &replica).await?,
+        Job::Restart => restart::<N>(&replica).await,
+        Job::Repair => repair(node, group, &replica)
+            .await
+            .inspect_err(|_| node.notify(Notice::RepairFailed(group)))?,
+        Job::Recover => recovery::recover(node, group, &replica).await?,
+        Job::Run(Task::Configure(assigned)) if !confirm(node, &assigned).await => {}
+        Job::Run(task) => node.run_task(group, replica, task).await?,
+    }
+    Ok(())
+}
+
+pub(super) async fn set_aside<N: Node>(node: &N, group: u64, replica: &N::Replica) {
+    let ((account, name), messages) = (replica.name(), replica.messages());
+    tracing::info!(
+        "Closing the replica of stream '{account} > {name}' with {messages} messages: the stream has continued without it"
+    );
+    node.close(group, Disposal::SetAside).await;
+}
+
+/// Deletes a replica that is no longer assigned, once the stream's leader continues without it. Until then the group may need its
+/// vote or its data.
+async fn leave<N: Node>(node: &N, assigned: &Assigned, replica: &N::Replica) -> Result<(), String> {
+    let Some(disposal) = release(node, assigned, replica).await else {
+        if replica.is_leader() {
+            return repair(node, assigned.group, replica)
+                .await
+                .inspect_err(|_| node.notify(Notice::RepairFailed(assigned.group)));
+        }
+        pause::<N::Rt>(POLL_INTERVAL).await;
+        return install_snapshot(node, assigned.group, replica).await;
+    };
+    if disposal == Disposal::SetAside {
+        set_aside(node, assigned.group, replica).await;
+        return Ok(());
+    }
+    let ((account, name), messages) = (replica.name(), replica.messages());
+    tracing::info!(
+        "Removing the replica of stream '{account} > {name}' with {messages} messages: the stream is on other servers now"
+    );
+    node.close(assigned.group, disposal).await;
+    Ok(())
+}
+
+async fn release<N: Node>(node: &N, assigned: &Assigned, replica: &N::Replica) -> Option<Disposal> {
+    let (group, last) = (assigned.group, || {
+        replica.member().and_then(|member| member.last())
+    });
+    if seeded::has("dropped-early") {
+        return Some(Disposal::Delete);
+    }
+    let before = last();
+    let replies = ask_all(node, &assigned.members, &rpc::LeadsWithout { group }).await;
+    let (leader, _) = replies.into_iter().find(|(_, continues)| *continues)?;
+    let mut disposal = Disposal::Delete;
+    if node.manages_recovery()
+        && let Some(member) = replica.member()
+    {
+        let Holding::Replica(copy) = ask(node, leader, &rpc::Inspect { group, placed: 0 }).await?? else {
+            return None;
+        };
+        if copy.epoch < member.epoch() {
+            return None;
+        } else if !member.may_follow(copy.epoch) {
+            disposal = Disposal::SetAside;
+        }
+    }
+    // The stream may have been moved back meanwhile.
+    (confirm(node, assigned).await && last() == before).then_some(disposal)
+}
+
+async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Replica) -> Result<(), String> {
+    let (true, Some(member)) = (confirm(node, assigned).await, replica.member()) else {
+        return Ok(());
+    };
+    let mut peers = node.peers();
+    if !replica
+        .consumer_servers()
+        .is_subset(&group_servers(assigned, &peers))
+    {
+        // Consumers' groups need their servers until they have handed their last acks over.
+        pause::<N::Rt>(POLL_INTERVAL).await;
+        return recovery::recover(node, assigned.group, &replica).await;
+    }
+    let outcome = match next_step(node.me(), &member.status().members, &assigned.members) {
+        Step::HandOver => {
+            peers.retain(|peer| assigned.members.contains(&peer.id));
+            node.hand_over_replica(replica, peers).await
+        }
+        Step::Change(members) => match within::<N::Rt, _>(
+            CHANGE_TIMEOUT + member.answer_delay() * 4,
+            member.change(&members),
+        )
+        .await
+        {
+            // A large stream takes many rounds, and a cancelled move ends them.
+            Some(Ok(()) | Err(ChangeError::Behind(_))) => Ok(()),
+            Some(Err(error)) => Err(error.to_string()),
+            None => Err("its members do not commit the change".into()),
+        },
+    };
+    if outcome.is_err()
+        && let Some(replica) = node.replica(assigned.group)
+    {
+        // A leader does not notice that servers which are online have no replica any more.
+        recovery::recover(node, assigned.group, &replica).await?;
+    }
+    outcome
+}
+
+async fn install_snapshot<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
+    if let Some(lack) = replica.lack() {
+        snapshots::install(node, group, replica, lack).await?;
+        pause::<N::Rt>(SETTLE_DELAY).await;
+    }
+    Ok(())
+}
+
+/// Replaces a member whose log has failed. After a failed sync it stays out until the server restarts.
+async fn restart<N: Node>(replica: &N::Replica) {
+    let is_due = replica
+        .drive(|driver, _, _| driver.member().has_failed() && driver.raft.log().log().failure().is_none());
+    if is_due.await == Some(true)
+        && let Some(member) = replica.suspend(None).await
+    {
+        let ((account, name), why) = (replica.name(), member.status().failure.unwrap_or_default());
+        tracing::warn!(
+            "The replica of stream '{account} > {name}' joins its group again after a failure: {why}"
+        );
+        replica.resume();
+    }
+    pause::<N::Rt>(super::RETRY_DELAY).await;
+}
+
+/// Replaces damaged messages, and all after them, by those of another server. A leader hands over first.
+async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
+    pause::<N::Rt>(SETTLE_DELAY).await;
+    let Some(member) = replica.member().filter(|_| replica.needs_repair()) else {
+        return Ok(());
+    };
+    if replica.is_leader() {
+        let handed = leadership::transfer(&member, node.me(), &node.peers(), None).await;
+        return handed.map_err(|_| "it has damaged messages, and no other server can lead it".into());
+    }
+    let (Some(leader), Some(at)) = (member.status().leader, member.mark().at) else {
+        return Ok(());
+    };
+    tracing::warn!(
+        "Damaged messages of stream {:?} are copied from another server",
+        replica.name().1
+    );
+    snapshots::install(node, group, replica, Lack { leader, at: at.index }).await
+}

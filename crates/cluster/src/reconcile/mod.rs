@@ -1,0 +1,249 @@
+//! The reconciler: brings this server's replicas in line with the assignments. It runs one job at a time for each stream name, and
+//! many names at once. Only a new configuration does not wait for a change of members, which may take long.
+
+pub mod cleanup;
+mod jobs;
+mod opening;
+mod plan;
+pub mod recovery;
+pub mod snapshots;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use natterjack_raft::member::ServerId;
+pub use opening::{Loaded, Opening, Source};
+use parking_lot::Mutex;
+use plan::{Condition, Job};
+
+use crate::runtime::{AsyncRuntime as _, pause, unless, within};
+use crate::{LocalReplica as _, Node, Task};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause between plans while nothing is known to have changed, for each replica and at most: a plan visits them all.
+const PLAN_INTERVAL_EACH: Duration = Duration::from_millis(1);
+const PLAN_INTERVAL_MAX: Duration = Duration::from_secs(2);
+/// Pause before a failed job is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time without a leader before each attempt at a recovery.
+const RECOVERY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which the same error of a stream is logged again.
+const LOG_INTERVAL: Duration = Duration::from_secs(600);
+/// Jobs that run at once.
+const JOBS_MAX: usize = 64;
+
+/// Account and name of a stream.
+type Name = (String, String);
+
+/// State that the reconciler shares with the handlers of requests.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    /// Whether this server was evacuated since its start, so that no stream is refilled on it.
+    pub(crate) is_evacuated: AtomicBool,
+    /// Groups whose replica is being opened.
+    opening: Mutex<BTreeSet<u64>>,
+    /// Offline servers that an operator has taken out of a stream, by group.
+    abandoned: Mutex<BTreeMap<u64, BTreeSet<ServerId>>>,
+    uploads: snapshots::Uploads,
+}
+
+/// A stream name, and whether the job on it changes members.
+type Slot = (Name, bool);
+
+struct Ended {
+    slot: Slot,
+    /// Whether another job for its stream may follow from it at once.
+    has_changed: bool,
+    error: Option<String>,
+}
+
+#[derive(Default)]
+struct Scheduler {
+    running: FuturesUnordered<BoxFuture<'static, Ended>>,
+    busy: BTreeMap<Slot, AbortHandle>,
+    planned: VecDeque<(Name, u64, Job)>,
+    /// Whether a job has changed a stream since the last plan.
+    has_changed: bool,
+    /// Uptime at which the next plan is due even so.
+    plan_at: Duration,
+    /// Uptime of the next recovery of each group without a leader.
+    recover_at: BTreeMap<u64, Duration>,
+    /// The last error of each stream whose jobs fail, and when it was logged.
+    logged: BTreeMap<Name, (String, Duration)>,
+}
+
+impl Drop for Scheduler {
+    fn drop(&mut self) {
+        self.busy.values().for_each(AbortHandle::abort);
+    }
+}
+
+impl Scheduler {
+    fn condition<N: Node>(
+        &mut self,
+        node: &N,
+        online: &BTreeSet<ServerId>,
+        group: u64,
+        replica: &N::Replica,
+    ) -> Condition {
+        let (member, now, leads) = (replica.member(), node.meta().uptime(), replica.is_leader());
+        let is_leaderless = !leads && !online.iter().any(|id| node.claims_lead(*id, group));
+        if !is_leaderless {
+            self.recover_at.remove(&group);
+        }
+        if member.as_ref().is_some_and(|member| member.is_superseded()) {
+            Condition::Superseded
+        } else if is_leaderless && *self.recover_at.entry(group).or_insert(now + RECOVERY_DELAY) <= now {
+            Condition::Leaderless
+        } else if replica.lack().is_some() {
+            Condition::NeedsSnapshot
+        } else if member.is_none_or(|member| member.has_failed()) {
+            Condition::Stopped
+        } else if replica.needs_repair() {
+            Condition::Damaged
+        } else if leads {
+            Condition::Leading {
+                members: replica.raft_status().members,
+                config: replica.config(),
+                refused_version: replica.refused_version(),
+            }
+        } else {
+            Condition::Following
+        }
+    }
+
+    fn plan<N: Node>(&mut self, node: &N) {
+        let (meta, replicas, online) = (node.meta(), node.replicas(), node.online());
+        let open: Vec<_> = replicas
+            .iter()
+            .map(|(group, replica)| (*group, self.condition(node, &online, *group, replica)))
+            .collect();
+        let stored: BTreeSet<u64> = node.stored().into_iter().collect();
+        self.recover_at.retain(|group, _| stored.contains(group));
+        meta.reconciler.abandoned.lock().retain(|group, servers| {
+            servers.retain(|id| !online.contains(id));
+            stored.contains(group) && !servers.is_empty()
+        });
+        let mut jobs = meta.read(|registry| plan::plan(node.me(), registry, &open, &stored));
+        jobs.extend(
+            node.due_comparisons()
+                .into_iter()
+                .map(|group| (group, Job::Run(Task::Compare))),
+        );
+        // A new stream waits until the one that had its name is closed, whose job comes first.
+        let mut names = BTreeSet::new();
+        let named = jobs.into_iter().filter_map(|(group, job)| {
+            let name = match &job {
+                Job::Open(assigned) => (assigned.account.clone(), assigned.config.name.clone()),
+                _ => replicas
+                    .get(replicas.binary_search_by_key(&group, |(group, _)| *group).ok()?)?
+                    .1
+                    .name(),
+            };
+            (names.insert(name.clone()) && self.is_free(&name, &job)).then_some((name, group, job))
+        });
+        self.planned = named.collect();
+        // With thousands of streams a plan takes longer than a job: one is not due whenever a job has ended.
+        let interval = PLAN_INTERVAL_EACH * u32::try_from(open.len()).unwrap_or(u32::MAX);
+        (self.plan_at, self.has_changed) = (
+            meta.uptime() + interval.clamp(POLL_INTERVAL, PLAN_INTERVAL_MAX),
+            false,
+        );
+    }
+
+    fn is_free(&self, name: &Name, job: &Job) -> bool {
+        let is_busy = |changes_members| self.busy.contains_key(&(name.clone(), changes_members));
+        !is_busy(false) && (!is_busy(true) || matches!(job, Job::Run(Task::Configure(_))))
+    }
+
+    /// Starts planned jobs while there is room.
+    fn start<N: Node>(&mut self, node: &Arc<N>) {
+        while self.running.len() < JOBS_MAX
+            && !node.meta().has_stopped.load(Ordering::Acquire)
+            && let Some((name, group, job)) = self.planned.pop_front()
+        {
+            if job == Job::Recover {
+                self.recover_at.remove(&group);
+            }
+            let slot = (name, matches!(job, Job::ChangeMembers(_)));
+            let (has_changed, node) = (
+                !matches!(job, Job::Run(Task::Compare) | Job::Recover),
+                Arc::clone(node),
+            );
+            let (task, abort) = abortable(async move {
+                let error = jobs::run(&*node, group, job).await.err()?;
+                pause::<N::Rt>(RETRY_DELAY).await;
+                Some(error)
+            });
+            self.busy.insert(slot.clone(), abort);
+            let task = N::Rt::spawn(task.boxed());
+            self.running.push(Box::pin(async move {
+                let error = task
+                    .await
+                    .map_or_else(|error| Some(error.to_string()), Result::unwrap_or_default);
+                Ended {
+                    slot,
+                    has_changed,
+                    error,
+                }
+            }));
+        }
+    }
+
+    /// Waits until a job has ended, and handles all ended ones.
+    async fn collect(&mut self, now: Duration) {
+        let Some(first) = self.running.next().await else {
+            return pending().await;
+        };
+        self.end(first, now);
+        while let Some(Some(ended)) = self.running.next().now_or_never() {
+            self.end(ended, now);
+        }
+    }
+
+    fn end(&mut self, ended: Ended, now: Duration) {
+        self.busy.remove(&ended.slot);
+        self.has_changed |= ended.has_changed;
+        let ((name, _), Some(why)) = (ended.slot, ended.error) else {
+            return;
+        };
+        let is_recent = |at: &Duration| now < *at + LOG_INTERVAL;
+        if !self
+            .logged
+            .get(&name)
+            .is_some_and(|(last, at)| *last == why && is_recent(at))
+        {
+            tracing::warn!("Stream '{} > {}' is tried again: {why}", name.0, name.1);
+            self.logged.retain(|_, (_, at)| is_recent(at));
+            self.logged.insert(name, (why, now));
+        }
+    }
+}
+
+pub(crate) async fn run<N: Node>(node: Weak<N>) {
+    let (mut scheduler, mut applied, mut poll_at) = (Scheduler::default(), 0, Duration::ZERO);
+    while let Some(node) = node.upgrade() {
+        let meta = node.meta();
+        let is_due = meta.applied() != applied
+            || meta.uptime() >= scheduler.plan_at
+            || scheduler.has_changed && scheduler.planned.is_empty();
+        if is_due {
+            applied = meta.applied();
+            scheduler.plan(&*node);
+        }
+        scheduler.start(&node);
+        if is_due || meta.uptime() >= poll_at {
+            node.poll().await;
+            meta.reconciler.uploads.expire(meta.uptime());
+            poll_at = meta.uptime() + POLL_INTERVAL;
+        }
+        let news = unless(meta.has_applied(applied + 1), scheduler.collect(meta.uptime()));
+        within::<N::Rt, _>(poll_at.saturating_sub(meta.uptime()), news).await;
+    }
+}

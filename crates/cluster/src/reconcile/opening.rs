@@ -1,0 +1,220 @@
+//! Opens a replica: decides what its disk can be trusted for, and whether it forms the stream's group.
+//!
+//! A group is formed once, by the first server of a new assignment. Any other empty replica waits for a leader, and gives no vote
+//! if the server may have had a replica before.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use natterjack_jetstream::consumer::Names;
+use natterjack_jetstream::meta::Assigned;
+use natterjack_jetstream::{Now, StreamGroup};
+use natterjack_raft::member::{Extent, JournalLog, LogStorage as _, Mark, Members, ServerId};
+use natterjack_store::{GroupId, MemberLog, MsgStore, Store, StreamOptions, seeded};
+
+use crate::Node;
+use crate::assignment::{has_moved, servers_of};
+use crate::rpc::{self, ask_all, confirm};
+use crate::runtime::pause;
+
+/// Time after the start for which the only replica of a stream waits for the meta leader: it leads by itself, though the stream
+/// may have continued elsewhere.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The data that a replica is opened from, with its number in the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    New(GroupId),
+    Stored(GroupId),
+    /// A stream from before the server joined the cluster.
+    Import(GroupId),
+}
+
+impl Source {
+    pub const fn id(self) -> GroupId {
+        let (Self::New(id) | Self::Stored(id) | Self::Import(id)) = self;
+        id
+    }
+}
+
+/// A replica that is to be opened.
+#[derive(Debug, Clone)]
+pub struct Opening {
+    pub me: ServerId,
+    pub assigned: Arc<Assigned>,
+    /// The assigned servers, and previous ones that may still store the stream.
+    pub servers: BTreeSet<ServerId>,
+    /// Whether this server may have had a replica that its store does not know.
+    pub is_suspect: bool,
+    /// Whether the stream got other servers after the last meta entry that this disk had at the start.
+    pub is_reassigned: bool,
+}
+
+/// A replica as its disk has it.
+#[derive(Debug)]
+pub struct Loaded {
+    pub group: StreamGroup,
+    pub log: Arc<JournalLog>,
+    pub mark: Mark,
+    /// The group that this server is to form.
+    pub forms: Option<Members>,
+    /// Why it may lack data.
+    pub damage: Option<&'static str>,
+    /// Whether its messages were taken from segments, and its consumers are lost.
+    pub is_rebuilt: bool,
+}
+
+impl Opening {
+    /// Whether no other server has the stream.
+    pub fn is_sole(&self) -> bool {
+        self.servers.iter().eq([&self.me])
+    }
+
+    /// Chooses between the `stored` replica and a copy that waits for its `import`; `None` for a new, empty replica. Only the copy
+    /// that registered a stream seeds its group: another one would be a second group of the same number.
+    pub fn source(&self, stored: Option<GroupId>, import: Option<GroupId>) -> Option<Source> {
+        let has_registered =
+            (self.is_sole() && self.assigned.is_made_by(self.me)) || seeded::has("every-import-seeds");
+        let import = import.filter(|id| stored.map_or(has_registered, |stored| stored == *id));
+        import.map(Source::Import).or_else(|| stored.map(Source::Stored))
+    }
+
+    /// Opens or creates the files.
+    pub fn open_files(
+        &self,
+        store: &Store,
+        source: Source,
+        options: &StreamOptions,
+    ) -> io::Result<(MemberLog, Box<dyn MsgStore>)> {
+        match source {
+            Source::New(id) => store.create_member_stream(id, options),
+            Source::Stored(id) if self.is_sole() => store.open_sole_member_stream(id, options),
+            Source::Stored(id) => store.open_member_stream(id, options),
+            Source::Import(id) => store.continue_as_member_stream(id, options),
+        }
+    }
+
+    /// Reads the stream at its last checkpoint.
+    pub fn load(
+        &self,
+        source: Source,
+        log: MemberLog,
+        messages: Box<dyn MsgStore>,
+        names: Names,
+        now: Now,
+    ) -> io::Result<Loaded> {
+        let is_rebuilt = log.checkpoint().is_none() && log.saved().0 > 0;
+        let log = JournalLog::open_as(log, self.is_sole())?;
+        let (is_import, is_stored) = (
+            matches!(source, Source::Import(_)),
+            matches!(source, Source::Stored(_)),
+        );
+        let alone = (is_import || is_rebuilt).then(|| Mark::alone(self.me, log.log()));
+        let (config, created) = (self.assigned.config.clone(), self.assigned.created);
+        let (group, mark) = match log.log().checkpoint() {
+            None => (
+                StreamGroup::new(config, created, messages, names),
+                alone.unwrap_or_default(),
+            ),
+            Some((at, state)) => {
+                let (state, mark) = Mark::decode(state)?;
+                let mark = mark
+                    .or(alone)
+                    .ok_or_else(|| io::Error::other("the applied position in its log is unknown"))?;
+                let checkpoint = Some((*at, state.as_ref()));
+                (
+                    StreamGroup::restore_replica(config, created, messages, names, checkpoint, now),
+                    mark,
+                )
+            }
+        };
+        let is_empty = log.extent() == Extent::default();
+        let has_lost_journal = !is_import && log.recall(&mark, is_stored || self.is_suspect);
+        // A disk from a backup may have the only voter of a group that has since continued with other servers.
+        if is_rebuilt || (is_stored && self.is_reassigned && mark.members.all().len() <= 1) {
+            log.doubt();
+        }
+        let forms = self.assigned.is_made_by(self.me) && is_empty && !log.doubts();
+        Ok(Loaded {
+            group,
+            mark,
+            forms: forms.then(|| Members::voting(self.assigned.members.iter().copied())),
+            damage: log
+                .log()
+                .damage()
+                .or_else(|| has_lost_journal.then_some("the journal is gone")),
+            is_rebuilt,
+            log,
+        })
+    }
+}
+
+pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(), String> {
+    let (meta, group) = (node.meta(), assigned.group);
+    let is_stored = node.local_id(group).is_some();
+    let is_alone = |servers: &BTreeSet<ServerId>| servers.iter().eq([&node.me()]);
+    let was_alone = meta.read(|registry| {
+        registry
+            .origin(group)
+            .is_some_and(|origin| is_alone(&origin.members))
+    });
+    while is_stored
+        && (was_alone || is_alone(&assigned.members))
+        && !meta.has_caught_up()
+        && meta.uptime() < CATCH_UP_TIMEOUT
+    {
+        pause::<N::Rt>(POLL_INTERVAL).await;
+    }
+    // This server may have removed the replica before it restarted, because of an entry that it has not applied again.
+    if !is_stored && meta.may_predate_start(assigned.placed) && !confirm(node, &assigned).await {
+        return Ok(());
+    }
+    let opening = Opening {
+        me: node.me(),
+        servers: &assigned.members | &former_servers(node, &assigned).await,
+        // A stream may move back to a server that removed its replica, whose vote a lagging member still counts.
+        is_suspect: (has_moved(&assigned) || may_have_lost(node, &assigned)) && !seeded::has("empty-trusted"),
+        is_reassigned: assigned.placed > meta.known_at_start,
+        assigned,
+    };
+    // In this order, a server that has reported having no copy opens none under an earlier assignment.
+    meta.reconciler.opening.lock().insert(group);
+    let is_current = meta
+        .assigned(group)
+        .is_some_and(|now| now.placed == opening.assigned.placed);
+    let opened = if is_current {
+        node.open(opening).await
+    } else {
+        Ok(())
+    };
+    meta.reconciler.opening.lock().remove(&group);
+    opened
+}
+
+/// Whether this server may have had the replica before its disk was replaced, or restored from a backup.
+fn may_have_lost(node: &impl Node, assigned: &Assigned) -> bool {
+    let meta = node.meta();
+    let age_ns = u128::try_from(node.wall_clock().0.saturating_sub(assigned.created.0));
+    let is_older = age_ns.is_ok_and(|age_ns| age_ns > meta.uptime().as_nanos());
+    meta.may_predate_start(assigned.placed) && (is_older || meta.started_without_log.load(Ordering::Relaxed))
+}
+
+/// Servers that the stream was moved from and that may still store it. An offline one counts until it is removed.
+async fn former_servers<N: Node>(node: &N, assigned: &Assigned) -> BTreeSet<ServerId> {
+    let mut former = &servers_of(node, assigned) - &assigned.members;
+    let replies = ask_all(
+        node,
+        &former,
+        &rpc::Stores {
+            group: assigned.group,
+        },
+    )
+    .await;
+    let may_store = |id| node.is_online(id) || node.meta().status().members.all().contains(&id);
+    former.retain(|id| replies.get(id).copied().unwrap_or_else(|| may_store(*id)));
+    former
+}

@@ -1,0 +1,372 @@
+//! Recovers a stream whose group cannot elect a leader by itself, because disks or servers were lost.
+//!
+//! A replica without a leader asks every server for its copy. Nothing happens while a server that may have the longest copy is
+//! silent, until an operator gives that server up. Then, in this order:
+//!
+//! 1. If the longest copy can still be elected, replicas that have lost data may vote for it.
+//! 2. Otherwise it is promoted to be the only voter, and adds the assigned servers like any leader.
+//! 3. If there is no copy, the meta leader starts the stream again under a new group.
+//!
+//! A copy that turns up after 2 or 3 is set aside, never merged or deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use natterjack_jetstream::meta::Assigned;
+use natterjack_raft::member::{Members, Position, ServerId};
+use natterjack_store::{LogIndex, seeded};
+use serde::{Deserialize, Serialize};
+
+use crate::assignment::{has_moved, servers_of};
+use crate::membership::quorum::LOST_AFTER;
+use crate::rpc::{self, ask_all, ask_meta_leader, confirm};
+use crate::runtime::within;
+use crate::{LocalReplica as _, Node, Notice};
+
+/// A server's part of a stream.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum Holding {
+    Nothing,
+    /// Half a snapshot, which neither votes nor counts as a copy.
+    Incomplete,
+    Replica(Report),
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Report {
+    /// Term and index of the last entry.
+    last: Option<(u64, u64)>,
+    pub(super) epoch: u64,
+    /// Whether it was elected last. It may have lost its quorum since.
+    leads: bool,
+    /// Whether it may have lost entries that others rely on.
+    is_recovering: bool,
+    voters: Vec<BTreeSet<ServerId>>,
+}
+
+impl Report {
+    fn members(&self) -> Members {
+        Members {
+            voters: self.voters.clone(),
+            learners: BTreeSet::new(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default)]
+struct Survey {
+    assigned: BTreeSet<ServerId>,
+    /// The assigned servers and the previous ones.
+    recent: BTreeSet<ServerId>,
+    copies: BTreeMap<ServerId, Report>,
+    /// Servers that may have a copy, have not said so, and were not given up.
+    silent: BTreeSet<ServerId>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Decision {
+    Wait,
+    /// Vote for a log that ends here.
+    Elect(Position),
+    Promote(ServerId, Position),
+    Recreate,
+}
+
+impl Survey {
+    fn decide(&self) -> Decision {
+        let rank = |id: ServerId, copy: &Report| {
+            (
+                copy.last,
+                copy.leads,
+                copy.members().is_voter(id),
+                !copy.is_recovering,
+                id,
+            )
+        };
+        let longest = self.copies.iter().max_by_key(|(id, copy)| rank(**id, copy));
+        let Some((&best, copy, (term, index))) = longest.and_then(|(id, copy)| Some((id, copy, copy.last?)))
+        else {
+            return if self.silent.is_empty() {
+                Decision::Recreate
+            } else {
+                Decision::Wait
+            };
+        };
+        let (last, members) = (
+            Position {
+                term,
+                index: LogIndex(index),
+            },
+            copy.members(),
+        );
+        // An intact voter that is still assigned knows which servers matter. Any other copy may be long out of date.
+        let is_informed = self.assigned.contains(&best) && members.is_voter(best) && !copy.is_recovering;
+        let matters = |id: &ServerId| !is_informed || self.recent.contains(id) || members.is_voter(*id);
+        let may_answer = |id| self.copies.contains_key(&id) || self.silent.contains(&id);
+        let is_led = |other: &Report| other.leads && other.members().has_quorum(may_answer);
+        let mut current = self.copies.iter().filter(|(_, other)| other.epoch >= copy.epoch);
+        if self.silent.iter().any(matters) || current.clone().any(|(_, other)| is_led(other)) {
+            return Decision::Wait;
+        }
+        // Without a voter's copy, an entry may have been committed that no copy here has: that takes a new epoch.
+        let has_all_voters = members.all().iter().all(|id| self.copies.contains_key(id));
+        if self.is_electable(best, copy, has_all_voters) {
+            Decision::Elect(last)
+        } else if current.any(|(id, other)| self.is_electable(*id, other, false)) {
+            Decision::Wait
+        } else {
+            Decision::Promote(best, last)
+        }
+    }
+
+    /// Whether a quorum would vote for `candidate` on server `id`.
+    fn is_electable(&self, id: ServerId, candidate: &Report, recovering_may_vote: bool) -> bool {
+        let votes = |id| {
+            self.copies.get(&id).is_some_and(|voter| {
+                let is_reachable =
+                    voter.epoch == candidate.epoch || (voter.last.is_none() && voter.epoch < candidate.epoch);
+                is_reachable && voter.last <= candidate.last && (recovering_may_vote || !voter.is_recovering)
+            })
+        };
+        let members = candidate.members();
+        members.is_voter(id) && votes(id) && members.has_quorum(votes)
+    }
+}
+
+pub(super) async fn recover<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
+    let (meta, status) = (node.meta(), replica.raft_status());
+    let is_ordinary = |assigned: &Assigned| {
+        !has_moved(assigned) && !status.doubts && status.last.is_some() && !node.is_rescuing()
+    };
+    let Some(assigned) = meta
+        .assigned(group)
+        .filter(|assigned| !is_ordinary(assigned) && node.manages_recovery())
+    else {
+        return Ok(());
+    };
+    if !rpc::sync_with_leader(node).await {
+        return Ok(());
+    }
+    let survey = survey(node, &assigned).await;
+    let mut decision = survey.decide();
+    if decision != Decision::Wait && !confirm(node, &assigned).await {
+        decision = Decision::Wait;
+    }
+    tracing::debug!(
+        "Recovery of group {group} on {}: {decision:?}, as {survey:?}",
+        node.me()
+    );
+    if let Some(member) = replica.member() {
+        member.permit_votes(if let Decision::Elect(last) = decision {
+            Some(last)
+        } else {
+            None
+        });
+    }
+    match decision {
+        Decision::Promote(server, last) if server == node.me() && !seeded::has("never-promoted") => {
+            promote(node, &assigned, replica, &survey, last).await?
+        }
+        Decision::Recreate => {
+            _ = ask_meta_leader(
+                node,
+                &rpc::Recreate {
+                    group,
+                    placed: assigned.placed,
+                },
+            )
+            .await
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
+    let (meta, group, peers) = (node.meta(), assigned.group, node.peers());
+    let (cluster, recent) = (meta.status().members.all(), servers_of(node, assigned));
+    let mut servers = assigned.members.clone();
+    if has_moved(assigned) && !seeded::has("origin-forgotten") {
+        servers.extend(
+            recent
+                .iter()
+                .chain(&cluster)
+                .chain(peers.iter().map(|peer| &peer.id)),
+        );
+    }
+    let mut replies = ask_all(
+        node,
+        &(&servers & &cluster),
+        &rpc::Inspect {
+            group,
+            placed: assigned.placed,
+        },
+    )
+    .await;
+    replies.extend(ask_all(node, &(&servers - &cluster), &rpc::Inspect { group, placed: 0 }).await);
+    let abandoned = meta
+        .reconciler
+        .abandoned
+        .lock()
+        .get(&group)
+        .cloned()
+        .unwrap_or_default();
+    let is_given_up = |id: ServerId| {
+        let peer = peers.iter().find(|peer| peer.id == id);
+        let is_lost = peer.map_or_else(
+            || meta.uptime() >= LOST_AFTER,
+            |peer| !peer.is_online && peer.last_heard >= LOST_AFTER,
+        );
+        is_lost
+            && (!cluster.contains(&id)
+                || node.is_rescuing()
+                || (abandoned.contains(&id) && !assigned.members.contains(&id)))
+    };
+    let mut survey = Survey {
+        assigned: assigned.members.clone(),
+        recent,
+        ..Survey::default()
+    };
+    for id in servers {
+        match replies.remove(&id).flatten() {
+            Some(Holding::Replica(copy)) => drop(survey.copies.insert(id, copy)),
+            // An assigned server is about to open a replica, and may form the group.
+            Some(Holding::Nothing) if assigned.members.contains(&id) => _ = survey.silent.insert(id),
+            None if !is_given_up(id) => _ = survey.silent.insert(id),
+            _ => {}
+        }
+    }
+    survey
+}
+
+async fn promote<N: Node>(
+    node: &N,
+    assigned: &Assigned,
+    replica: &N::Replica,
+    survey: &Survey,
+    last: Position,
+) -> Result<(), String> {
+    // The meta index orders promotions that know nothing of each other.
+    let epoch = survey
+        .copies
+        .values()
+        .map(|copy| copy.epoch + 1)
+        .fold(node.meta().applied(), u64::max);
+    let Some(member) = replica.suspend(None).await else {
+        return Ok(());
+    };
+    member.stop().await;
+    node.notify(Notice::Promoting(assigned, last));
+    let promoted = member.promote(last, epoch).await;
+    if promoted.is_ok() {
+        member.trust();
+        let (account, name) = replica.name();
+        tracing::warn!(
+            "Stream '{account} > {name}' has lost its quorum for good, and continues from this server's copy, the longest that is left"
+        );
+        let request = rpc::AcceptEpoch {
+            group: assigned.group,
+            epoch,
+            last: (last.term, last.index.0),
+        };
+        let servers = survey.copies.keys().copied().collect();
+        ask_all(node, &servers, &request).await;
+    }
+    replica.resume();
+    promoted.map_err(|error| error.to_string())
+}
+
+pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<Holding> {
+    let (meta, group) = (node.meta(), request.group);
+    within::<N::Rt, _>(rpc::ENTRY_TIMEOUT, meta.has_applied(request.placed)).await?;
+    if meta.reconciler.opening.lock().contains(&group) {
+        return None;
+    }
+    let Some(replica) = node.replica(group) else {
+        return node.local_id(group).is_none().then_some(Holding::Nothing);
+    };
+    let Some(member) = replica.member() else {
+        return replica
+            .drive(|driver, _, _| driver.is_incomplete())
+            .await?
+            .then_some(Holding::Incomplete);
+    };
+    let status = Some(member.status()).filter(|status| status.failure.is_none())?;
+    Some(Holding::Replica(Report {
+        last: member.last().map(|last| (last.term, last.index.0)),
+        epoch: member.epoch(),
+        leads: status.leads,
+        is_recovering: status.doubts,
+        voters: status.members.voters,
+    }))
+}
+
+/// Spares a replica that is no longer than the promoted one from being set aside.
+pub(crate) fn accept_epoch(node: &impl Node, request: &rpc::AcceptEpoch) {
+    if let Some(member) = node.replica(request.group).and_then(|replica| replica.member())
+        && member.epoch() == natterjack_raft::member::epoch_of(request.last.0)
+        && member
+            .last()
+            .is_none_or(|last| (last.term, last.index.0) <= request.last)
+    {
+        member.accept_epoch(request.epoch);
+    }
+}
+
+pub(crate) fn abandon(node: &impl Node, request: rpc::Abandon) {
+    node.meta()
+        .reconciler
+        .abandoned
+        .lock()
+        .entry(request.group)
+        .or_default()
+        .extend(request.servers);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const END: Position = Position {
+        term: 1,
+        index: LogIndex(9),
+    };
+
+    /// A stream of servers 1 to 3, whose `copies` have so many entries. An empty one is recovering.
+    fn survey(copies: &[(ServerId, u64)], silent: &[ServerId]) -> Survey {
+        let report = |entries| Report {
+            last: (entries > 0).then_some((1, entries)),
+            is_recovering: entries == 0,
+            voters: vec![[1, 2, 3].into()],
+            ..Report::default()
+        };
+        Survey {
+            assigned: [1, 2, 3].into(),
+            recent: [1, 2, 3].into(),
+            copies: copies
+                .iter()
+                .map(|(id, entries)| (*id, report(*entries)))
+                .collect(),
+            silent: silent.iter().copied().collect(),
+        }
+    }
+
+    #[test]
+    fn the_longest_copy_is_elected_if_possible_and_promoted_otherwise() {
+        assert_eq!(
+            survey(&[(1, 0), (2, 9), (3, 0)], &[]).decide(),
+            Decision::Elect(END)
+        );
+        assert_eq!(survey(&[(1, 8), (2, 9)], &[]).decide(), Decision::Elect(END));
+        assert_eq!(survey(&[(1, 0), (2, 9)], &[]).decide(), Decision::Promote(2, END));
+        assert_eq!(survey(&[(1, 0), (4, 9)], &[]).decide(), Decision::Promote(4, END));
+        assert_eq!(survey(&[(1, 0)], &[]).decide(), Decision::Recreate);
+    }
+
+    #[test]
+    fn a_silent_server_is_awaited_if_it_may_have_more() {
+        assert_eq!(survey(&[(2, 9)], &[3]).decide(), Decision::Wait);
+        assert_eq!(survey(&[(1, 0)], &[7]).decide(), Decision::Wait);
+        assert_eq!(survey(&[(4, 9)], &[7]).decide(), Decision::Wait);
+        assert_eq!(survey(&[(2, 9)], &[7]).decide(), Decision::Promote(2, END));
+    }
+}

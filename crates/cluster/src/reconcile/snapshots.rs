@@ -1,0 +1,283 @@
+//! Transfers snapshots to servers that need entries which the leader has purged: the state of a group at one moment and, of a stream,
+//! the messages up to there. The receiver fetches it piece by piece, while the stream goes on.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use natterjack_raft::Member;
+use natterjack_raft::copy::{self, Head, PIECE_BYTES, Piece, Pinned};
+use natterjack_raft::member::{Lack, ServerId, epoch_of};
+use natterjack_store::{Seq, Snapshot};
+use parking_lot::Mutex;
+use prost::Message;
+
+use crate::meta::META;
+use crate::runtime::{await_saved, random};
+use crate::{LocalReplica as _, Node, Notice, Service};
+
+/// Snapshots that are served at a time: each keeps files from being removed.
+const UPLOADS_MAX: usize = 16;
+/// Time without a request after which one is dropped.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Asks for a snapshot, or for a piece of one.
+#[derive(Clone, PartialEq, Eq, Message)]
+struct Request {
+    /// The upload that the piece is of; 0 begins one.
+    #[prost(uint64, tag = "1")]
+    upload: u64,
+    /// To begin: the group.
+    #[prost(uint64, tag = "2")]
+    group: u64,
+    /// To begin: the snapshot must include this entry.
+    #[prost(uint64, tag = "3")]
+    at_least: u64,
+    /// To begin: the last message that the receiver has.
+    #[prost(uint64, tag = "4")]
+    have: u64,
+    /// Where the piece begins: at this byte of the head, or with `of_messages` at this sequence.
+    #[prost(uint64, tag = "5")]
+    from: u64,
+    #[prost(bool, tag = "6")]
+    of_messages: bool,
+    /// To begin: no message may be damaged.
+    #[prost(bool, tag = "7")]
+    must_be_intact: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+struct Begun {
+    #[prost(uint64, tag = "1")]
+    upload: u64,
+    /// Length of the encoded [`Head`].
+    #[prost(uint64, tag = "2")]
+    head_bytes: u64,
+}
+
+#[derive(Debug)]
+struct Upload {
+    head: Bytes,
+    messages: Option<Snapshot>,
+}
+
+/// Snapshots that other servers are fetching, each with the uptime of its last request.
+#[derive(Debug, Default)]
+pub(super) struct Uploads(Mutex<BTreeMap<u64, (Arc<Upload>, Duration)>>);
+
+impl Uploads {
+    pub(super) fn expire(&self, now: Duration) {
+        self.0.lock().retain(|_, (_, asked)| now < *asked + IDLE_TIMEOUT);
+    }
+
+    fn begin(&self, id: u64, snapshot: Pinned, now: Duration) -> io::Result<Begun> {
+        let upload = Upload {
+            head: snapshot.head.encode_to_vec().into(),
+            messages: snapshot.messages,
+        };
+        let begun = Begun {
+            upload: id,
+            head_bytes: upload.head.len() as u64,
+        };
+        let mut uploads = self.0.lock();
+        if uploads.len() >= UPLOADS_MAX {
+            return Err(io::Error::other("the server sends as many snapshots as it may"));
+        }
+        uploads.insert(id, (Arc::new(upload), now));
+        Ok(begun)
+    }
+
+    fn piece(&self, request: &Request, now: Duration) -> io::Result<Bytes> {
+        let upload = self.0.lock().get_mut(&request.upload).map(|(upload, asked)| {
+            *asked = now;
+            Arc::clone(upload)
+        });
+        let upload = upload.ok_or_else(|| io::Error::other("the snapshot was dropped"))?;
+        let (piece, is_last) = if request.of_messages {
+            let piece = upload
+                .messages
+                .as_ref()
+                .map(|messages| copy::read(messages, Seq(request.from)))
+                .unwrap_or_default();
+            (piece.encode_to_vec().into(), piece.next == 0)
+        } else {
+            let from = usize::try_from(request.from)
+                .unwrap_or(usize::MAX)
+                .min(upload.head.len());
+            let end = upload.head.len().min(from + PIECE_BYTES);
+            (
+                upload.head.slice(from..end),
+                end == upload.head.len() && upload.messages.is_none(),
+            )
+        };
+        if is_last {
+            self.0.lock().remove(&request.upload);
+        }
+        Ok(piece)
+    }
+}
+
+/// Answers a request for a snapshot or a piece.
+///
+/// # Errors
+/// When this server cannot provide it.
+pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
+    let (meta, request) = (node.meta(), Request::decode(request).map_err(io::Error::other)?);
+    let uploads = &meta.reconciler.uploads;
+    if request.upload != 0 {
+        return node.run_blocking(|| uploads.piece(&request, meta.uptime()));
+    }
+    let snapshot = match node.replica(request.group) {
+        Some(replica) => replica
+            .drive(move |driver, group, _| driver.snapshot(group, Seq(request.have), request.must_be_intact))
+            .await
+            .flatten(),
+        None if request.group == META => meta.snapshot(),
+        None => None,
+    };
+    let snapshot = snapshot.filter(|snapshot| snapshot.at.0 >= request.at_least);
+    let snapshot = snapshot.ok_or_else(|| io::Error::other("the server is behind itself"))?;
+    Ok(uploads
+        .begin(random::<N::Rt>().max(1), snapshot, meta.uptime())?
+        .encode_to_vec()
+        .into())
+}
+
+/// A snapshot on another server.
+pub(crate) struct Download<'a, N> {
+    node: &'a N,
+    server: ServerId,
+    upload: u64,
+}
+
+impl<'a, N: Node> Download<'a, N> {
+    /// Fetches the head of a snapshot: from the leader that noticed the `lack`, or else from any online server.
+    pub(crate) async fn begin(
+        node: &'a N,
+        group: u64,
+        lack: Lack,
+        have: Seq,
+        must_be_intact: bool,
+    ) -> io::Result<(Self, Head)> {
+        let request = Request {
+            group,
+            at_least: lack.at.0,
+            have: have.0,
+            must_be_intact,
+            ..Request::default()
+        };
+        let mut servers = Vec::from_iter(&node.online() - &[node.me()].into());
+        servers.sort_by_key(|id| (*id != lack.leader, !node.claims_lead(*id, group)));
+        let mut failure = None;
+        for server in servers {
+            match node
+                .call(server, Service::Snapshots, request.encode_to_vec().into())
+                .await
+            {
+                Ok(reply) => {
+                    let Begun { upload, head_bytes } = Begun::decode(reply).map_err(io::Error::other)?;
+                    let download = Self { node, server, upload };
+                    let head = download.head(head_bytes).await?;
+                    return Ok((download, head));
+                }
+                Err(error) => _ = failure.get_or_insert(error),
+            }
+        }
+        Err(failure.unwrap_or_else(|| io::Error::other("no other server is online")))
+    }
+
+    async fn head(&self, bytes: u64) -> io::Result<Head> {
+        let mut head = BytesMut::new();
+        while (head.len() as u64) < bytes {
+            let piece = self.piece(head.len() as u64, false).await?;
+            if piece.is_empty() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            head.extend_from_slice(&piece);
+        }
+        Head::decode(head.freeze()).map_err(io::Error::other)
+    }
+
+    async fn piece(&self, from: u64, of_messages: bool) -> io::Result<Bytes> {
+        let request = Request {
+            upload: self.upload,
+            from,
+            of_messages,
+            ..Request::default()
+        };
+        self.node
+            .call(self.server, Service::Snapshots, request.encode_to_vec().into())
+            .await
+    }
+}
+
+/// Brings a replica up to date from another server. If none has a snapshot, the replica continues as it was.
+pub(super) async fn install<N: Node>(
+    node: &N,
+    group: u64,
+    replica: &N::Replica,
+    lack: Lack,
+) -> Result<(), String> {
+    let Some(member) = replica.suspend(Some(lack)).await else {
+        return Ok(());
+    };
+    member.stop().await;
+    let copied = fetch(node, group, replica, lack, &member).await;
+    replica.resume();
+    copied
+}
+
+async fn fetch<N: Node>(
+    node: &N,
+    group: u64,
+    replica: &N::Replica,
+    lack: Lack,
+    member: &Member<N::Rt>,
+) -> Result<(), String> {
+    let ended = "the stream has ended";
+    let state =
+        replica.drive(|_, stream, _| (copy::whole(stream.store()), stream.store().state().lost_msgs > 0));
+    let (intact, is_damaged) = state.await.ok_or(ended)?;
+    let have = if replica.has_diverged() { Seq(0) } else { intact };
+    let begun = Download::begin(node, group, lack, have, is_damaged).await;
+    let (download, head) =
+        begun.map_err(|error| format!("its missing messages cannot be copied: {error}"))?;
+    let (_, mark, at) = head.read()?;
+    let epoch = mark.at.map_or(0, |at| epoch_of(at.term));
+    if epoch < member.epoch() {
+        return Err("the other server's copy is superseded".into());
+    } else if !member.may_follow(epoch) {
+        super::jobs::set_aside(node, group, replica).await;
+        return Ok(());
+    }
+    tracing::info!(
+        "The replica of stream {:?} is too far behind for the log: it copies messages {} to {} from another server",
+        replica.name().1,
+        have.next(),
+        head.last_seq
+    );
+    let first = head.clone();
+    replica
+        .drive(move |driver, stream, _| driver.begin_copy(stream, &first, at, have))
+        .await
+        .ok_or(ended)?;
+    let mut from = have.0 + 1;
+    while from != 0 {
+        let piece = download.piece(from, true).await.map_err(|e| e.to_string())?;
+        let Piece { runs, next } = Piece::decode(piece).map_err(|e| e.to_string())?;
+        replica
+            .drive(move |driver, stream, _| driver.add_copied(stream, runs))
+            .await
+            .ok_or(ended)??;
+        from = next;
+    }
+    replica
+        .drive(move |driver, stream, now| driver.finish_copy(stream, &head, now))
+        .await
+        .ok_or(ended)??;
+    await_saved::<N::Rt, _>(|| replica.drive(|driver, stream, _| driver.save_copy(stream))).await?;
+    node.notify(Notice::Copied(group));
+    Ok(())
+}

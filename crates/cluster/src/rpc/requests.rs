@@ -1,0 +1,134 @@
+//! The requests of the control plane, and their handlers.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use natterjack_raft::member::{Members, ServerId};
+
+use super::{ENTRY_TIMEOUT, Envelope};
+use crate::assignment::{import, repair};
+use crate::reconcile::recovery::{self, Holding};
+use crate::runtime::within;
+use crate::{LocalReplica as _, Node, Notice, dispatch, membership, requests};
+
+/// Longest wait for the effect of a request; the requester gives up a little later.
+pub const EFFECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+requests! {
+    /// Does the server agree to form a meta group of these servers?
+    pub PrepareBootstrap = "Found" { servers: BTreeSet<ServerId> } -> bool;
+    /// The same once all have agreed; a server that agrees again trusts its empty store.
+    pub CommitBootstrap = "Begin" { servers: BTreeSet<ServerId> } -> bool;
+    /// The members of its meta group; none before the bootstrap.
+    pub MetaMembers = "Members" -> BTreeSet<ServerId>;
+    /// The last entry that the meta leader has applied.
+    pub MetaIndex = "Current" -> Option<u64>;
+    /// Waits until the server has applied this entry of the meta log.
+    pub AwaitApplied = "Applied" { index: u64 } -> bool;
+    /// Does the meta leader have the stream with the configuration and the servers of these entries?
+    pub IsAssigned = "Listed" { group: u64, version: u64, placed: u64 } -> Option<bool>;
+    /// Tells the server that it was removed from the cluster.
+    pub Removed = "Removed" -> ();
+    /// Tells the server that its streams are being moved away. Did it know?
+    pub Evacuated = "Evacuated" -> bool;
+    /// May streams with too few replicas get one there?
+    pub TakesReplicas = "TakesReplicas" -> bool;
+    /// Its bytes for streams on disk and in memory.
+    pub Capacity = "Room" -> (u64, u64);
+    /// Does its store have a replica of the stream?
+    pub Stores = "Stores" { group: u64 } -> bool;
+    /// Does it lead the stream, in a group without the requester?
+    pub LeadsWithout = "Left" { group: u64 } -> bool;
+    /// The voters of a stream, from its leader.
+    pub Voters = "Voters" { group: u64 } -> Option<BTreeSet<ServerId>>;
+    /// Its copy of a stream, once it has applied entry `placed` of the meta log. `None` while that is changing.
+    pub Inspect = "Inspect" { group: u64, placed: u64 } -> Option<Holding>;
+    /// Tells the server that a stream continues in `epoch`, from a log that ends at this term and index.
+    pub AcceptEpoch = "AcceptEpoch" { group: u64, epoch: u64, last: (u64, u64) } -> ();
+    /// Tells the server that an operator has taken these offline servers out of a stream.
+    pub Abandon = "Abandon" { group: u64, servers: BTreeSet<ServerId> } -> ();
+    /// Asks the meta leader to start a stream again that no server has a copy of.
+    pub Recreate = "Recreate" { group: u64, placed: u64 } -> Option<bool>;
+    /// Asks the meta leader to add a stream that the requester had alone, with its configuration as JSON. The reply says why not.
+    pub Import = "Bring" { account: String, created: i64, config: String } -> Option<String>;
+    /// The last sequence of a stream that the server has not imported yet.
+    pub ImportLastSeq = "OwnLastSeq" { account: String, name: String } -> Option<u64>;
+}
+
+/// Answers a request of server `from`.
+///
+/// # Errors
+/// When the request is unknown or malformed.
+pub async fn answer<N: Node>(node: &N, from: ServerId, request: Envelope) -> io::Result<Bytes> {
+    let meta = node.meta();
+    let is_evacuated = &meta.reconciler.is_evacuated;
+    dispatch!(request {
+        PrepareBootstrap(r) => membership::prepare_bootstrap(node, from, &r.servers),
+        CommitBootstrap(r) => membership::commit_bootstrap(node, from, &r.servers),
+        MetaMembers(_) => meta.status().members.all(),
+        MetaIndex(_) => meta.leads().then(|| meta.applied()),
+        AwaitApplied(r) => within::<N::Rt, _>(EFFECT_TIMEOUT, meta.has_applied(r.index)).await.is_some(),
+        IsAssigned(r) => is_assigned(node, r).await,
+        Removed(_) => node.notify(Notice::Removed),
+        Evacuated(_) => is_evacuated.swap(true, Ordering::Relaxed),
+        TakesReplicas(_) => !is_evacuated.load(Ordering::Relaxed) && node.can_write(),
+        Capacity(_) => node.settings().capacity,
+        Stores(r) => node.local_id(r.group).is_some(),
+        LeadsWithout(r) => led(node, r.group).is_some_and(|members| !members.all().contains(&from)),
+        Voters(r) => led(node, r.group).map(|members| members.voters.into_iter().flatten().collect()),
+        Inspect(r) => recovery::inspect(node, r).await,
+        AcceptEpoch(r) => recovery::accept_epoch(node, &r),
+        Abandon(r) => recovery::abandon(node, r),
+        Recreate(r) => repair::recreate(node, r).await,
+        Import(r) => import::register(node, from, r).await,
+        ImportLastSeq(r) => node.import_last_seq(&r.account, &r.name),
+    });
+    Err(io::Error::other("unknown request"))
+}
+
+/// The members of a stream that this server leads.
+fn led(node: &impl Node, group: u64) -> Option<Members> {
+    let replica = node.replica(group).filter(|replica| replica.is_leader())?;
+    Some(replica.member()?.status().members)
+}
+
+async fn is_assigned<N: Node>(node: &N, asked: IsAssigned) -> Option<bool> {
+    let meta = Some(node.meta()).filter(|meta| meta.leads())?;
+    // A follower may apply an entry before its leader does.
+    within::<N::Rt, _>(ENTRY_TIMEOUT, meta.has_applied(asked.version.max(asked.placed))).await?;
+    Some(
+        meta.assigned(asked.group)
+            .is_some_and(|now| (now.version, now.placed) == (asked.version, asked.placed)),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Rpc, encode};
+    use super::*;
+
+    fn round_trip<R: Rpc>(json: &str) {
+        let envelope = Envelope::decode(json.as_bytes()).unwrap();
+        assert!(envelope.is::<R>(), "{json}");
+        assert_eq!(encode(&envelope.open::<R>().unwrap()).unwrap(), json);
+    }
+
+    #[test]
+    fn requests_keep_the_wire_format_of_6d73180() {
+        round_trip::<PrepareBootstrap>(r#"{"Found":{"servers":[1,18446744073709551615]}}"#);
+        round_trip::<CommitBootstrap>(r#"{"Begin":{"servers":[1]}}"#);
+        round_trip::<MetaMembers>(r#""Members""#);
+        round_trip::<MetaIndex>(r#""Current""#);
+        round_trip::<AwaitApplied>(r#"{"Applied":{"index":3}}"#);
+        round_trip::<IsAssigned>(r#"{"Listed":{"group":1,"version":2,"placed":3}}"#);
+        round_trip::<Removed>(r#""Removed""#);
+        round_trip::<Capacity>(r#""Room""#);
+        round_trip::<Stores>(r#"{"Stores":{"group":1}}"#);
+        round_trip::<LeadsWithout>(r#"{"Left":{"group":1}}"#);
+        round_trip::<Voters>(r#"{"Voters":{"group":1}}"#);
+        round_trip::<Import>(r#"{"Bring":{"account":"A","created":-1,"config":"{}"}}"#);
+    }
+}

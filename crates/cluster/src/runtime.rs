@@ -1,0 +1,53 @@
+//! Time and randomness, from tokio in the server and from a seed in the simulation.
+
+use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+pub use openraft_rt::AsyncRuntime;
+pub use openraft_rt_tokio::TokioRuntime;
+use rand::RngExt as _;
+
+/// Interval of checks whether a state is on disk.
+const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A disk that takes longer has failed.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) async fn pause<Rt: AsyncRuntime>(time: Duration) {
+    let _elapsed = Rt::timeout(time, pending::<()>()).await;
+}
+
+/// The outcome of `task`, or `None` if `cancel` ends first.
+pub(crate) async fn unless<T>(cancel: impl Future<Output = ()>, task: impl Future<Output = T>) -> Option<T> {
+    match select(pin!(task), pin!(cancel)).await {
+        Either::Left((outcome, _)) => Some(outcome),
+        Either::Right(_) => None,
+    }
+}
+
+pub(crate) async fn within<Rt: AsyncRuntime, T>(limit: Duration, task: impl Future<Output = T>) -> Option<T> {
+    unless(pause::<Rt>(limit), task).await
+}
+
+pub(crate) fn random<Rt: AsyncRuntime>() -> u64 {
+    Rt::thread_rng().random()
+}
+
+/// Waits until `is_saved`, which returns `None` once its stream has ended.
+///
+/// # Errors
+/// A text for the log.
+pub async fn await_saved<Rt: AsyncRuntime, F: Future<Output = Option<bool>>>(
+    mut is_saved: impl FnMut() -> F,
+) -> Result<(), String> {
+    let waiting = async {
+        while !is_saved().await.ok_or("the stream has ended")? {
+            pause::<Rt>(SAVE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    };
+    within::<Rt, _>(SAVE_TIMEOUT, waiting)
+        .await
+        .ok_or("its state cannot be saved")?
+}

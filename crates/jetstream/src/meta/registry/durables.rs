@@ -1,0 +1,86 @@
+//! Configurations of the durable consumers of streams with one replica, which outlive the disk of that replica.
+//!
+//! Entries and snapshots store them as the tombstone of a consumer of group 0, which earlier versions skip since no stream has that
+//! group. Its text is the real group, then a line for each consumer: the name, and unless it was deleted a blank and the JSON.
+
+use std::collections::BTreeMap;
+
+use super::{Applied, Entry, Registry};
+use crate::consumer::{put, put_bytes};
+
+const NO_GROUP: u64 = 0;
+
+/// Configurations by name, each with the index of the entry that recorded it.
+pub(super) type Recorded = BTreeMap<String, (u64, String)>;
+
+pub(super) fn as_tombstone(group: u64, changes: &[(String, Option<String>)]) -> Entry {
+    let mut text = group.to_string();
+    for (name, config) in changes {
+        text.extend(["\n", name]);
+        text.extend(config.iter().flat_map(|config| [" ", config]));
+    }
+    Entry::Doom {
+        group: NO_GROUP,
+        consumer: text,
+    }
+}
+
+/// The entry that a stored tombstone stands for.
+pub(super) fn entry(group: u64, text: String) -> Option<Entry> {
+    if group != NO_GROUP {
+        return Some(Entry::Doom {
+            group,
+            consumer: text,
+        });
+    }
+    let change = |line: &str| match line.split_once(' ') {
+        Some((name, config)) => (name.to_owned(), Some(config.to_owned())),
+        None => (line.to_owned(), None),
+    };
+    let mut lines = text.split('\n');
+    Some(Entry::Durables {
+        group: lines.next()?.parse().ok()?,
+        changes: lines.map(change).collect(),
+    })
+}
+
+impl Registry {
+    /// Recorded consumers of a stream by name, with entry index and JSON. An index below `group` is from before a recreation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn durables(&self, group: u64) -> Option<&BTreeMap<String, (u64, String)>> {
+        self.durables.get(&group)
+    }
+
+    pub(super) fn record_durables(
+        &mut self,
+        index: u64,
+        group: u64,
+        changes: Vec<(String, Option<String>)>,
+    ) -> Applied {
+        if !self.streams.contains_key(&group) {
+            return Applied::Void;
+        }
+        let recorded = self.durables.entry(group).or_default();
+        for (name, config) in changes {
+            match config {
+                Some(config) => recorded.insert(name, (index, config)),
+                None => recorded.remove(&name),
+            };
+        }
+        if recorded.is_empty() {
+            self.durables.remove(&group);
+        }
+        Applied::Done
+    }
+
+    pub(super) fn put_durables(&self, out: &mut Vec<u8>) {
+        for (group, recorded) in &self.durables {
+            for (name, (index, config)) in recorded {
+                put(out, NO_GROUP);
+                put(out, *index);
+                put_bytes(out, format!("{group}\n{name} {config}").as_bytes());
+            }
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Records the durable consumers of streams with one replica in the meta state, and creates them again when the replica has lost
+//! them. Only configurations are recorded, a moment after they change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use natterjack_cluster::rpc::{EFFECT_TIMEOUT, ask_meta_leader};
+use natterjack_jetstream::Outcome;
+use natterjack_jetstream::meta::Registry;
+use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::json;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::group::MetaGroup;
+use super::held::Replica;
+use super::requests::RecordDurables;
+use crate::clock;
+use crate::jetstream::stream_task::StreamTask;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Changed names that are remembered one by one.
+const NAMES_MAX: usize = 1024;
+/// Consumers in one entry.
+const ENTRY_CONSUMERS: usize = 32;
+/// Streams that are recorded at once.
+const STREAMS_MAX: usize = 32;
+
+/// Consumers of a stream whose record may be out of date.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::jetstream) struct ChangedConsumers {
+    names: BTreeSet<String>,
+    pub(in crate::jetstream) are_all: bool,
+    /// Whether the replica has lost its consumers, so that the record counts.
+    pub(in crate::jetstream) are_lost: bool,
+}
+
+impl ChangedConsumers {
+    pub(in crate::jetstream) fn add(&mut self, name: &str) {
+        self.are_all |= self.names.len() >= NAMES_MAX;
+        if !self.are_all {
+            self.names.insert(name.to_owned());
+        }
+    }
+}
+
+pub(super) async fn run(group: Weak<MetaGroup>) {
+    loop {
+        clock::pause(INTERVAL).await;
+        let Some(group) = group.upgrade() else { return };
+        group.record_durables().await;
+    }
+}
+
+/// Whether a stream was started again, and its leader has yet to create the recorded consumers.
+pub(super) fn are_missing(registry: &Registry, group: u64) -> bool {
+    registry
+        .durables(group)
+        .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
+}
+
+/// The configuration of a consumer as JSON, if it is to be recorded.
+fn durable_config(task: &mut StreamTask, name: &str) -> Option<String> {
+    let has_one_replica = task.group.stream().config().num_replicas <= 1;
+    let consumers = task.group.consumers();
+    let config = consumers
+        .config(consumers.lookup(name)?)
+        .filter(|config| has_one_replica && !config.durable_name.is_empty())?;
+    String::from_utf8(json::to_vec(config)).ok()
+}
+
+/// Creates a consumer unless it exists. Returns whether it exists afterwards.
+async fn restore(replica: &Replica, name: String, config: ConsumerConfig) -> bool {
+    let (sender, outcome) = oneshot::channel();
+    let create = move |task: &mut StreamTask| match task.group.consumers().lookup(&name) {
+        _ if task.follows => {}
+        Some(_) => drop(sender.send(Outcome::Done)),
+        None => {
+            let (account, stream) = (&task.wire.lane.account.name, &task.stream.name);
+            tracing::warn!(
+                "Consumer '{account} > {stream} > {name}' was lost with its replica, and starts again"
+            );
+            let command = task.group.prepare_consumer(name, config, clock::now());
+            task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));
+        }
+    };
+    replica.stream.call(|task| task.create_in_turn(Box::new(create)));
+    outcome
+        .await
+        .is_ok_and(|outcome| !matches!(outcome, Outcome::Failed(_)))
+}
+
+impl MetaGroup {
+    /// Brings the records of the streams that this server leads up to date.
+    pub(super) async fn record_durables(&self) {
+        let _in_order = self.recording.lock().await;
+        if !self.has_caught_up() || !self.is_current() {
+            return;
+        }
+        let mut led = self.held.all();
+        led.retain(|(_, replica)| {
+            replica.leads() && *replica.stream.changed_consumers.lock() != ChangedConsumers::default()
+        });
+        let record = |(group, replica): (u64, Replica)| async move {
+            let (names, are_all, are_lost) = {
+                let mut changed = replica.stream.changed_consumers.lock();
+                (
+                    std::mem::take(&mut changed.names),
+                    std::mem::take(&mut changed.are_all),
+                    changed.are_lost,
+                )
+            };
+            let is_done = self
+                .record(
+                    group,
+                    &replica,
+                    ChangedConsumers {
+                        names,
+                        are_all,
+                        are_lost,
+                    },
+                )
+                .await
+                .is_some();
+            let mut changed = replica.stream.changed_consumers.lock();
+            changed.are_all |= !is_done;
+            changed.are_lost &= !is_done;
+        };
+        futures_util::stream::iter(led)
+            .for_each_concurrent(STREAMS_MAX, record)
+            .await;
+    }
+
+    async fn record(&self, group: u64, replica: &Replica, changed: ChangedConsumers) -> Option<()> {
+        let ChangedConsumers {
+            mut names,
+            are_all,
+            are_lost,
+        } = changed;
+        let recorded: BTreeMap<String, (u64, String)> = self.read(|registry| {
+            let all = registry.durables(group).into_iter().flatten();
+            all.filter(|(name, _)| are_all || are_lost || names.contains(*name))
+                .map(|(name, record)| (name.clone(), record.clone()))
+                .collect()
+        });
+        if recorded.is_empty() && replica.stream.config().num_replicas > 1 {
+            return Some(());
+        }
+        let lost = recorded
+            .iter()
+            .filter(|(name, (index, _))| (are_lost || *index < group) && !self.is_doomed(group, name));
+        let restoring: Vec<_> = lost
+            .filter_map(|(name, (_, config))| {
+                Some(restore(
+                    replica,
+                    name.clone(),
+                    json::from_slice(config.as_bytes()).ok()?,
+                ))
+            })
+            .collect();
+        if join_all(restoring).await.contains(&false) {
+            return None;
+        }
+        names.extend(recorded.keys().cloned());
+        let configs = replica.stream.ask(move |task| {
+            if are_all {
+                names.extend(task.group.consumers().list().map(|(name, _)| name.to_owned()));
+            }
+            (!task.follows).then(|| {
+                Vec::from_iter(
+                    names
+                        .iter()
+                        .map(|name| (name.clone(), durable_config(task, name))),
+                )
+            })
+        });
+        let mut changes = configs.await??;
+        changes.retain(|(name, config)| match recorded.get(name) {
+            Some((index, before)) => *index < group || config.as_ref() != Some(before),
+            None => config.is_some(),
+        });
+        for changes in changes.chunks(ENTRY_CONSUMERS) {
+            let index = ask_meta_leader(
+                self,
+                &RecordDurables {
+                    group,
+                    changes: changes.to_vec(),
+                },
+            )
+            .await?;
+            timeout(EFFECT_TIMEOUT, self.has_applied(index)).await.ok()?;
+        }
+        Some(())
+    }
+}

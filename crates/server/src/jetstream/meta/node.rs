@@ -1,0 +1,251 @@
+//! This server as a [`Node`] of the control plane.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use natterjack_cluster::meta::MetaState;
+use natterjack_cluster::reconcile::{Opening, cleanup};
+use natterjack_cluster::runtime::TokioRuntime;
+use natterjack_cluster::{Disposal, Node, Notice, Peer, Service, Settings, Task};
+use natterjack_config::cluster::RouteUrl;
+use natterjack_jetstream::meta::Assignment;
+use natterjack_jsapi::GoTime;
+use natterjack_raft::member::ServerId;
+use natterjack_store::GroupId;
+use tokio::net::lookup_host;
+
+use super::advisories;
+use super::comparing::compare;
+use super::group::MetaGroup;
+use super::held::Replica;
+use crate::clock;
+use crate::peers::{Ask, Topic};
+use crate::spawn::aside;
+
+/// Whether a route leads to this server itself, as it does where all servers have the same list.
+async fn is_own(route: &RouteUrl, port: u16) -> bool {
+    if route.port != port {
+        return false;
+    }
+    let Ok(mut found) = lookup_host((route.host.as_str(), port)).await else {
+        return false;
+    };
+    // Only addresses of this machine can be listened at.
+    found.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
+}
+
+impl Node for MetaGroup {
+    type Rt = TokioRuntime;
+    type Replica = Replica;
+
+    fn meta(&self) -> &MetaState {
+        self
+    }
+
+    fn settings(&self) -> Settings {
+        let options = &self.host.options().jetstream;
+        Settings {
+            cluster: self.cluster(),
+            gateways: self.host.clusters(),
+            unique_tag: options.unique_tag.clone(),
+            max_ha_assets: usize::try_from(options.max_ha_assets).unwrap_or(0),
+            capacity: self.jetstream().map_or((0, 0), |jetstream| {
+                (jetstream.store_max(), jetstream.memory_max())
+            }),
+        }
+    }
+
+    fn wall_clock(&self) -> GoTime {
+        clock::wall()
+    }
+
+    fn can_write(&self) -> bool {
+        !self.peers.cannot_write()
+    }
+
+    fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T {
+        aside(true, work)
+    }
+
+    fn notify(&self, notice: Notice<'_>) {
+        let Ok(jetstream) = self.jetstream() else { return };
+        match notice {
+            Notice::Assigned(assigned) => jetstream.note(assigned),
+            Notice::Unassigned(assigned) => jetstream.strike(assigned),
+            Notice::ClusterId(id) => self.peers.set_cluster_id(id),
+            Notice::Removed => self.note_removed(),
+            Notice::Recreated(assigned) => {
+                advisories::data_lost(self, assigned, "no server of the cluster has its data")
+            }
+            Notice::Copied(group) => self.held.note_copied(group),
+            Notice::RepairFailed(group) => self.held.put_off(group),
+            // The advisories of new leaders follow from `poll`.
+            Notice::Elected(_) | Notice::Promoting(..) => {}
+        }
+    }
+
+    fn poll(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.follow_changes())
+    }
+
+    fn peers(&self) -> Vec<Peer> {
+        self.peers.all()
+    }
+
+    fn is_online(&self, server: ServerId) -> bool {
+        self.peers.is_online(server)
+    }
+
+    fn claims_lead(&self, server: ServerId, group: u64) -> bool {
+        self.peers.claims_lead(server, group)
+    }
+
+    fn routed(&self) -> BoxFuture<'_, (usize, usize)> {
+        Box::pin(async {
+            let (mut routed, mut without_jetstream) = (0, 0);
+            let Some(cluster) = self.host.cluster() else {
+                return (0, 0);
+            };
+            let port = cluster.listening.get().map_or(0, SocketAddr::port);
+            for route in cluster.configured_routes() {
+                if !is_own(&route, port).await {
+                    routed += 1;
+                    without_jetstream += usize::from(cluster.lacks_jetstream(&route));
+                }
+            }
+            (routed, without_jetstream)
+        })
+    }
+
+    fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>> {
+        let topic = match service {
+            Service::Requests => Topic::Meta,
+            Service::Snapshots => Topic::Copy,
+        };
+        Box::pin(self.peers.ask(to, Ask { topic, body }))
+    }
+
+    fn is_rescuing(&self) -> bool {
+        self.peers.is_rescuing()
+    }
+
+    fn silent(&self) -> BTreeSet<ServerId> {
+        self.peers.silent()
+    }
+
+    fn set_lost(&self, lost: BTreeSet<ServerId>) {
+        self.peers.set_lost(lost);
+    }
+
+    fn replica(&self, group: u64) -> Option<Replica> {
+        self.held.get(group)
+    }
+
+    fn replicas(&self) -> Vec<(u64, Replica)> {
+        self.held.all()
+    }
+
+    fn stored(&self) -> Vec<u64> {
+        self.jetstream()
+            .map(|jetstream| jetstream.stored_replicas())
+            .unwrap_or_default()
+    }
+
+    fn local_id(&self, group: u64) -> Option<GroupId> {
+        self.jetstream().ok()?.meta.read(|local| local.replica(group))
+    }
+
+    fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let assigned = &opening.assigned;
+            let account = self.jetstream()?.account(&assigned.account);
+            let account = account.ok_or_else(|| format!("account {:?} is not there", assigned.account))?;
+            let stream = account.host(&opening).await?;
+            if stream.has_gap.load(Ordering::Relaxed) {
+                advisories::data_lost(self, assigned, "files of its only replica are missing or damaged");
+            }
+            self.held.put(assigned.group, &account, stream);
+            Ok(())
+        })
+    }
+
+    fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(replica) = self.held.get(group) {
+                replica
+                    .account
+                    .unhost(group, &replica.stream.name, disposal)
+                    .await;
+                self.held.remove(group);
+            }
+        })
+    }
+
+    fn dispose_stored(&self, group: u64) -> BoxFuture<'_, Result<(), String>> {
+        let decide = move |created| self.read(|registry| cleanup::disposal(registry, group, created));
+        Box::pin(async move { self.jetstream()?.dispose_stored(group, decide).await })
+    }
+
+    fn hand_over_replica(&self, replica: Replica, peers: Vec<Peer>) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.hand_over_stream(&replica.stream, &peers, None)
+                .await
+                .map_err(|e| e.description.into_owned())
+        })
+    }
+
+    fn due_comparisons(&self) -> Vec<u64> {
+        self.held.take_settled()
+    }
+
+    fn run_task(&self, group: u64, replica: Replica, task: Task) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            match task {
+                Task::Configure(assigned) => {
+                    let account = Arc::clone(&replica.account);
+                    if let Err(error) = account
+                        .configure(&replica.stream, assigned.config.clone(), false)
+                        .await
+                    {
+                        self.held.refuse(group, assigned.version);
+                        return Err(error.description.into_owned());
+                    }
+                }
+                Task::ApplyTombstones => self.bury(group, &replica).await?,
+                Task::Compare => compare(self, group, &replica).await,
+            }
+            Ok(())
+        })
+    }
+
+    fn imports(&self) -> Vec<Assignment> {
+        self.jetstream()
+            .map(|jetstream| jetstream.own_streams())
+            .unwrap_or_default()
+    }
+
+    fn import_last_seq(&self, account: &str, name: &str) -> Option<u64> {
+        self.jetstream().ok()?.own_last_seq(account, name)
+    }
+
+    fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move { self.jetstream()?.has_brought(&stream).await })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_route_to_itself_names_no_other_server() {
+        let route = |text: &str| RouteUrl::parse(text).unwrap();
+        assert!(is_own(&route("nats://127.0.0.1:7001"), 7001).await);
+        assert!(!is_own(&route("nats://127.0.0.1:7002"), 7001).await);
+    }
+}

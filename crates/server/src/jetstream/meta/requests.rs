@@ -1,0 +1,279 @@
+//! Requests between servers about the content of streams, which only a stream's leader knows. The control plane answers all others.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use natterjack_cluster::reconcile::recovery::Holding;
+use natterjack_cluster::reconcile::snapshots;
+use natterjack_cluster::rpc::{self, EFFECT_TIMEOUT, Envelope, Inspect, Rpc};
+use natterjack_cluster::{dispatch, requests};
+use natterjack_jetstream::meta::Entry;
+use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::{ApiError, json};
+use natterjack_raft::member::ServerId;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::super::JetStream;
+use super::comparing::Content;
+use super::consumer_names::{Cursor, News};
+use super::group::MetaGroup;
+use super::handover::HandoverRequest;
+use super::held::Replica;
+use super::infos;
+use crate::clock;
+use crate::peers::Topic;
+
+/// Interval of checks for the effect of a request.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+requests! {
+    /// Asks a stream's leader to send its info to the client at `reply`, once entry `index` of the meta log has taken effect.
+    pub(crate) SendInfo = "Served" { account: String, reply: String, group: u64, index: u64, change: Changed } -> Option<String>;
+    /// Waits until the server has removed its replica of the stream that entry `index` deleted.
+    pub(crate) AwaitDeleted = "Gone" { group: u64, index: u64 } -> bool;
+    /// Asks a stream's leader what is wrong with a configuration. Both are JSON; the reply is empty if nothing is.
+    pub(crate) CheckConfig = "Check" { group: u64, config: String } -> Option<String>;
+    /// The infos of those streams that the server leads, or answers for while they have no quorum.
+    pub(crate) StreamInfos = "Infos" { groups: Vec<u64> } -> Vec<(u64, String)>;
+    /// The usage of an account's streams that the server leads.
+    pub(crate) AccountUsage = "Uses" { account: String } -> Uses;
+    /// An API request that a stream's leader passes on to the server that serves the consumer.
+    pub(crate) ConsumerRequest = "Consumer" {
+        group: u64,
+        consumer: String,
+        /// Its subject after the prefix, and its body.
+        request: (String, String),
+        /// Last entry that the stream's leader has applied, which the answer has to include.
+        #[serde(default)]
+        applied: u64,
+    } -> Option<String>;
+    /// Names and infos of those consumers that the server serves.
+    pub(crate) ConsumerInfos = "Consumers" { group: u64, names: Vec<String>, #[serde(default)] applied: u64 } -> Vec<(String, String)>;
+    /// A step in the handover of a stream's consumers.
+    pub(crate) Handover = "Handover" { group: u64, request: HandoverRequest } -> Option<bool>;
+    /// Asks the leader of a consumer's own group to hand it over.
+    pub(crate) YieldConsumer = "Yield" { group: u64, consumer: u32, to: ServerId } -> ();
+    /// Asks the meta leader to record a consumer as deleted. Was it not yet?
+    pub(crate) AddTombstone = "Doom" { group: u64, consumer: String } -> Option<bool>;
+    /// The meta leader's tombstones of a stream's consumers, each with its entry.
+    pub(crate) Tombstones = "Doomed" { group: u64 } -> Option<BTreeMap<String, u64>>;
+    /// Asks the meta leader to drop the tombstones up to this entry.
+    pub(crate) DropTombstones = "Bury" { group: u64, upto: u64 } -> Option<bool>;
+    /// Asks the meta leader to record durable consumers. The reply is the entry's index.
+    pub(crate) RecordDurables = "Durables" { group: u64, changes: Vec<(String, Option<String>)> } -> Option<u64>;
+    /// Names of the consumers of streams that the server leads, as far as they have changed.
+    pub(crate) ChangedNames = "ConsumerNames" { since: Cursor } -> News;
+    pub(crate) ReplicaContent = "Content" { group: u64 } -> Option<Content>;
+    /// Groups and bytes of the streams that the server leads for accounts with storage limits.
+    pub(crate) StreamSizes = "Sizes" -> Vec<(u64, u64)>;
+    /// Asks the server to fetch an account that a client of the requester has logged in to.
+    pub(crate) FetchAccount = "Fetch" { account: String } -> ();
+    /// The server's accounts with JetStream.
+    pub(crate) Accounts = "Accounts" -> Vec<String>;
+}
+
+/// A request that a stream's leader answers with the stream's info.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Changed {
+    /// The stream was created.
+    Created,
+    /// It exists without having been created by this request: the request was repeated, or restored it.
+    Existing,
+    /// It got another configuration or other servers.
+    Updated,
+    /// Its move was cancelled.
+    Returned,
+}
+
+/// Usage of an account on one server.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Uses {
+    /// Groups, their bytes and how many consumers they have.
+    pub(crate) streams: Vec<(u64, u64, u64)>,
+    /// Requests it answered, and of those how many it refused.
+    pub(crate) api: (u64, u64),
+}
+
+/// Repeats a question, at short intervals first, until there is an answer or the time is over.
+async fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    let since = Instant::now();
+    while since.elapsed() < EFFECT_TIMEOUT {
+        if let Some(found) = look() {
+            return Some(found);
+        }
+        let wait = POLL_INTERVAL.max(since.elapsed() / 8);
+        clock::pause(wait).await;
+    }
+    None
+}
+
+/// Answers a client on the way that the stream's interest went, so that it may publish at once.
+fn tell(jetstream: &JetStream, account: &str, reply: &str, answer: &str) {
+    if let Some(account) = jetstream.account(account) {
+        let mut wire = account.wire();
+        wire.answer(reply.as_bytes(), answer.as_bytes());
+        wire.lane.flush();
+    }
+}
+
+fn stopped() -> io::Error {
+    io::Error::other("JetStream is not running")
+}
+
+impl MetaGroup {
+    /// Asks a server, which may be this one. `None` when there is no reply.
+    pub(crate) async fn ask<R: Rpc>(&self, server: ServerId, request: &R) -> Option<R::Reply> {
+        rpc::ask(self, server, request).await
+    }
+
+    /// Answers other servers for as long as JetStream runs.
+    pub(super) fn listen(self: &Arc<Self>) {
+        let (weak, peers) = (Arc::downgrade(self), Arc::downgrade(&self.peers));
+        self.peers.answering(
+            Topic::Meta,
+            Box::new(move |from, body| {
+                let (group, is_removed) = (
+                    weak.upgrade(),
+                    peers.upgrade().is_some_and(|peers| peers.is_removed()),
+                );
+                Box::pin(async move {
+                    let request = Envelope::decode(&body)?;
+                    match group {
+                        Some(group) => group.answer(from, request).await,
+                        // A removed server stops only after it has handed all replicas over, and no recovery is to wait for it.
+                        None if is_removed && request.is::<Inspect>() => {
+                            rpc::encode_reply::<Inspect>(&Some(Holding::Nothing))
+                        }
+                        None => Err(stopped()),
+                    }
+                })
+            }),
+        );
+        let weak = Arc::downgrade(self);
+        self.peers.answering(
+            Topic::Copy,
+            Box::new(move |_, body| {
+                let group = weak.upgrade();
+                Box::pin(async move { snapshots::answer(&*group.ok_or_else(stopped)?, body).await })
+            }),
+        );
+    }
+
+    async fn answer(&self, from: ServerId, request: Envelope) -> io::Result<Bytes> {
+        let jetstream = self.jetstream().map_err(io::Error::other)?;
+        dispatch!(request {
+            SendInfo(r) => self.served(r.group, r.index, r.change).await.inspect(|info| tell(&jetstream, &r.account, &r.reply, info)),
+            AwaitDeleted(r) => self.has_removed(r.group, r.index).await,
+            CheckConfig(r) => self.check(r.group, &r.config).await,
+            StreamInfos(r) => self.infos(r.groups).await,
+            AccountUsage(r) => jetstream.account(&r.account).map(|account| self.uses(&account)).unwrap_or_default(),
+            ConsumerRequest(r) => self.answer_on_consumer(r).await,
+            ConsumerInfos(r) => self.consumers_here(r.group, r.names, r.applied).await,
+            Handover(r) => self.on_handover(from, r.group, r.request).await,
+            YieldConsumer(r) => self.yield_consumer(r.group, r.consumer, r.to),
+            AddTombstone(r) => self.commit_doom(&Entry::Doom { group: r.group, consumer: r.consumer }).await,
+            Tombstones(r) => self.doomed(r.group),
+            DropTombstones(r) => self.commit_doom(&Entry::Bury { group: r.group, upto: r.upto }).await,
+            RecordDurables(r) => self.propose(&Entry::Durables { group: r.group, changes: r.changes }).await.map(|(index, _)| index),
+            ChangedNames(r) => self.news_of_consumers(r.since),
+            ReplicaContent(r) => self.content(r.group).await,
+            StreamSizes(_) => self.sizes(),
+            FetchAccount(r) => Arc::clone(&self.host).fetch_account(r.account).await,
+            Accounts(_) => jetstream.enabled_accounts(),
+        });
+        rpc::answer(self, from, request).await
+    }
+
+    /// Waits until the replica of `group`, which entry `index` deleted, is gone.
+    async fn has_removed(&self, group: u64, index: u64) -> bool {
+        self.has_applied(index).await;
+        let gone = until(|| self.held.get(group).is_none().then_some(())).await;
+        gone.is_some()
+    }
+
+    async fn infos(&self, groups: Vec<u64>) -> Vec<(u64, String)> {
+        let mut infos = Vec::new();
+        for group in groups {
+            let speaks = |replica: &Replica| replica.leads() || replica.speaks_without_quorum();
+            if let Some(replica) = self.held.get(group).filter(speaks)
+                && let Some(info) = infos::listed(self, group, &replica.stream).await
+            {
+                infos.push((group, String::from_utf8_lossy(&info).into_owned()));
+            }
+        }
+        infos
+    }
+
+    async fn content(&self, group: u64) -> Option<Content> {
+        self.held.get(group)?.content().await
+    }
+
+    /// The stream of `group` once this server leads it and has what entry `index` says.
+    async fn served(&self, group: u64, index: u64, change: Changed) -> Option<String> {
+        let look = || match self.held.get(group)? {
+            replica if self.is_as_listed(group, &replica) => Some(Some(replica)),
+            replica if replica.is_led_elsewhere(self.peers.me()) => Some(None),
+            _ => None,
+        };
+        let ready = async {
+            self.has_applied(index).await;
+            until(look).await
+        };
+        let replica = timeout(EFFECT_TIMEOUT, ready).await.ok()???;
+        let out = infos::answer(self, group, &replica.stream, change).await?;
+        String::from_utf8(out).ok()
+    }
+
+    async fn check(&self, group: u64, config: &str) -> Option<String> {
+        let replica = self.held.get(group).filter(Replica::leads)?;
+        let config: StreamConfig = json::from_slice(config.as_bytes()).ok()?;
+        let checked = replica
+            .stream
+            .ask(move |task| task.group.check_consumers(&config))
+            .await?;
+        let told = |error: ApiError| {
+            let mut out = Vec::new();
+            error.encode(&mut out);
+            String::from_utf8_lossy(&out).into_owned()
+        };
+        Some(checked.err().map_or_else(String::new, told))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn round_trip<R: Rpc>(json: &str) {
+        let request: R = Envelope::decode(json.as_bytes()).unwrap().open().unwrap();
+        assert_eq!(rpc::encode(&request).unwrap(), json);
+    }
+
+    #[test]
+    fn requests_keep_the_wire_format_of_6d73180() {
+        round_trip::<SendInfo>(
+            r#"{"Served":{"account":"A","reply":"r","group":1,"index":2,"change":"Created"}}"#,
+        );
+        round_trip::<AwaitDeleted>(r#"{"Gone":{"group":1,"index":2}}"#);
+        round_trip::<CheckConfig>(r#"{"Check":{"group":1,"config":"{}"}}"#);
+        round_trip::<StreamInfos>(r#"{"Infos":{"groups":[1]}}"#);
+        round_trip::<AccountUsage>(r#"{"Uses":{"account":"A"}}"#);
+        round_trip::<ConsumerRequest>(
+            r#"{"Consumer":{"group":1,"consumer":"c","request":["a","b"],"applied":2}}"#,
+        );
+        round_trip::<ConsumerInfos>(r#"{"Consumers":{"group":1,"names":["c"],"applied":2}}"#);
+        round_trip::<YieldConsumer>(r#"{"Yield":{"group":1,"consumer":2,"to":3}}"#);
+        round_trip::<AddTombstone>(r#"{"Doom":{"group":1,"consumer":"c"}}"#);
+        round_trip::<Tombstones>(r#"{"Doomed":{"group":1}}"#);
+        round_trip::<DropTombstones>(r#"{"Bury":{"group":1,"upto":2}}"#);
+        round_trip::<ChangedNames>(r#"{"ConsumerNames":{"since":{"run":1,"number":2}}}"#);
+        round_trip::<ReplicaContent>(r#"{"Content":{"group":1}}"#);
+        round_trip::<StreamSizes>(r#""Sizes""#);
+        round_trip::<FetchAccount>(r#"{"Fetch":{"account":"A"}}"#);
+        round_trip::<Accounts>(r#""Accounts""#);
+    }
+}

@@ -1,0 +1,110 @@
+//! No acknowledged message is lost while a complete copy exists: the cluster deletes no last copy, and continues from a shorter one
+//! or from none only if the operator has destroyed or given up all complete ones. Such a stream is *forfeited*: it must still
+//! recover, but the other rules no longer apply to its content.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use natterjack_raft::member::{Position, ServerId};
+
+use crate::world::World;
+
+#[derive(Debug, Default)]
+pub(crate) struct Copies {
+    /// The group of each stream, and its last committed entry with content.
+    committed: BTreeMap<u64, (u64, Position)>,
+    pub(crate) forfeited: BTreeSet<u64>,
+    /// Streams, and servers that the operator has taken out of them while they may have been offline.
+    pub(crate) abandoned: BTreeSet<(u64, ServerId)>,
+}
+
+impl Copies {
+    pub(crate) fn commit(&mut self, stream: u64, group: u64, at: Position) {
+        let last = self.committed.entry(stream).or_default();
+        *last = (group, at).max(*last);
+    }
+}
+
+impl World {
+    /// Servers whose disks have all committed content of a stream; `None` if it has none.
+    fn complete_copies(&self, stream: u64) -> Option<Vec<ServerId>> {
+        let (group, at) = *self.checks().copies.lock().committed.get(&stream)?;
+        Some(
+            self.ids()
+                .into_iter()
+                .filter(|id| self.disk(*id).durable(group) >= Some(at))
+                .collect(),
+        )
+    }
+
+    fn is_given_up(&self, stream: u64, id: ServerId) -> bool {
+        self.machine(id).was_removed || self.checks().copies.lock().abandoned.contains(&(stream, id))
+    }
+
+    /// Streams of which no other server than `id` has a complete copy.
+    pub(crate) fn only_on(&self, id: ServerId) -> Vec<u64> {
+        let is_only = |stream: &u64| {
+            self.complete_copies(*stream)
+                .is_some_and(|all| all.iter().all(|other| *other == id))
+        };
+        self.streams()
+            .iter()
+            .map(|spec| spec.id)
+            .filter(is_only)
+            .collect()
+    }
+
+    pub(crate) fn forfeit(&self, stream: u64) {
+        self.checks().note(format_args!("stream {stream} is forfeited"));
+        self.checks().copies.lock().forfeited.insert(stream);
+    }
+
+    /// Checks that server `id` may delete its replica of `group`. This holds for copies that were given up too.
+    pub(crate) fn check_deletion(&self, id: ServerId, stream: u64, group: u64) {
+        let is_current = self
+            .checks()
+            .copies
+            .lock()
+            .committed
+            .get(&stream)
+            .is_some_and(|(current, _)| *current == group);
+        if !is_current && self.disk(id).durable(group).is_some() && !self.is_assigned(id, group) {
+            self.checks().hold(Err(format!(
+                "stream {stream}: {} deletes a copy from before the stream was recreated",
+                id
+            )));
+        } else if is_current && self.complete_copies(stream).is_some_and(|all| all == [id]) {
+            self.checks().hold_for(
+                stream,
+                Err(format!("stream {stream}: {} deletes the last complete copy", id)),
+            );
+        }
+    }
+
+    fn is_assigned(&self, id: ServerId, group: u64) -> bool {
+        self.server(id)
+            .is_some_and(|server| server.meta.assigned(group).is_some())
+    }
+
+    /// Checks that a stream may continue from a log that ends at `from`, or from nothing.
+    pub(crate) fn check_restart(&self, stream: u64, from: Option<Position>) {
+        let committed = self.checks().copies.lock().committed.get(&stream).copied();
+        let (Some((group, at)), Some(complete)) = (committed, self.complete_copies(stream)) else {
+            return;
+        };
+        if from < Some(at)
+            && let Some(id) = complete.iter().find(|id| !self.is_given_up(stream, **id))
+        {
+            let why = format!(
+                "stream {stream} continues from {from:?}, though {} has it up to {at}",
+                *id
+            );
+            self.checks().hold_for(stream, Err(why));
+        }
+        // Servers that were given up but still exist may go on acknowledging messages among themselves.
+        let may_fork =
+            |id: &ServerId| self.is_given_up(stream, *id) && self.disk(*id).durable(group).is_some();
+        if from < Some(at) || self.ids().iter().any(may_fork) {
+            self.forfeit(stream);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! The groups and imported streams that a server stores. The server's own catalog is not simulated: this one is durable at once.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use natterjack_cluster::driver::{is_stream, stream_of};
+use natterjack_cluster::meta::META;
+use natterjack_jetstream::meta::Assignment;
+use natterjack_jetstream::{Now, Silent, StreamGroup};
+use natterjack_jsapi::GoTime;
+use natterjack_raft::member::Position;
+use natterjack_store::{
+    BatchBuilder, Committed, EntryBody, GroupId, LogIndex, NewRecord, Seq, Store, StreamOptions,
+};
+
+use super::ServerDisk;
+use crate::streams::{ACCOUNT, Spec, names};
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Catalog {
+    /// The store's number for each group, with the id and creation time of its stream.
+    groups: BTreeMap<u64, (GroupId, u64, GoTime)>,
+    /// The last synced entry of each group.
+    durable: BTreeMap<u64, Position>,
+    /// Streams that wait for their import, with their last sequence.
+    imports: Vec<(Assignment, u64)>,
+    removed: Vec<GroupId>,
+    count: u32,
+}
+
+impl Catalog {
+    /// The journal still has entries of removed groups, which would keep its files for ever.
+    pub(super) fn release_removed(&self, store: &Store) {
+        self.removed.iter().for_each(|id| store.remove_group(*id));
+    }
+}
+
+pub(crate) fn stream_options() -> StreamOptions {
+    StreamOptions {
+        segment_bytes: 16 * 1024,
+        ..StreamOptions::default()
+    }
+}
+
+impl ServerDisk {
+    /// Groups of streams with a replica.
+    pub(crate) fn replicas(&self) -> Vec<u64> {
+        self.state
+            .lock()
+            .catalog
+            .groups
+            .keys()
+            .copied()
+            .filter(|group| is_stream(*group))
+            .collect()
+    }
+
+    /// Groups of the consumers of `stream` with a log.
+    pub(crate) fn consumer_logs(&self, stream: u64) -> Vec<u64> {
+        self.state
+            .lock()
+            .catalog
+            .groups
+            .keys()
+            .copied()
+            .filter(|group| stream_of(*group) == Some(stream))
+            .collect()
+    }
+
+    pub(crate) fn lookup(&self, group: u64) -> Option<(GroupId, u64, GoTime)> {
+        self.state.lock().catalog.groups.get(&group).copied()
+    }
+
+    pub(crate) fn next_id(&self) -> GroupId {
+        let catalog = &mut self.state.lock().catalog;
+        catalog.count += 1;
+        GroupId(catalog.count)
+    }
+
+    pub(crate) fn record(&self, group: u64, local: GroupId, stream: u64, created: GoTime) {
+        self.state
+            .lock()
+            .catalog
+            .groups
+            .insert(group, (local, stream, created));
+    }
+
+    /// Removes a group, and those of its consumers.
+    pub(crate) fn remove(&self, group: u64) {
+        self.consumer_logs(group)
+            .into_iter()
+            .for_each(|log| self.remove(log));
+        let mut state = self.state.lock();
+        let Some((local, ..)) = state.catalog.groups.remove(&group) else {
+            return;
+        };
+        state.catalog.durable.remove(&group);
+        state.catalog.imports.retain(|(import, _)| import.group != local);
+        state.catalog.removed.push(local);
+        let store = state.store.clone();
+        drop(state);
+        store.inspect(|store| store.remove_group(local));
+    }
+
+    pub(crate) fn durable(&self, group: u64) -> Option<Position> {
+        self.state.lock().catalog.durable.get(&group).copied()
+    }
+
+    pub(crate) fn set_durable(&self, group: u64, at: Option<Position>) {
+        let catalog = &mut self.state.lock().catalog;
+        if let Some(at) = at.filter(|_| group == META || catalog.groups.contains_key(&group)) {
+            catalog.durable.insert(group, at);
+        }
+    }
+
+    pub(crate) fn imports(&self) -> Vec<(Assignment, u64)> {
+        self.state.lock().catalog.imports.clone()
+    }
+
+    pub(crate) fn finish_import(&self, local: GroupId) {
+        self.state
+            .lock()
+            .catalog
+            .imports
+            .retain(|(import, _)| import.group != local);
+    }
+
+    /// Writes a stream with these messages into the store of a stopped server, as `natterjack import` does.
+    pub(crate) fn import(&self, spec: &Spec, ids: &[String], now: Now) -> io::Result<()> {
+        let (store, local, config, created) = (self.store()?, self.next_id(), spec.config(), GoTime(1));
+        let (_log, messages) = store.create_stream(local, &stream_options())?;
+        let mut group = StreamGroup::new(config.clone(), created, messages, names(&config));
+        let (mut batch, subject, index) = (BatchBuilder::default(), format!("s{}.old", spec.id), LogIndex(1));
+        for (seq, id) in (1..).zip(ids) {
+            batch.push(&NewRecord {
+                seq: Seq(seq),
+                ts_ns: 1,
+                subject: subject.as_bytes(),
+                payload: id.as_bytes(),
+                ..NewRecord::default()
+            });
+        }
+        group.replay(
+            &Committed {
+                index,
+                body: EntryBody::Messages(batch.finish()),
+            },
+            now,
+            &mut Silent,
+        );
+        let state = group.checkpoint();
+        group.store().checkpoint(index, state.into());
+        store.flush();
+        self.kill();
+        let stream = Assignment {
+            account: ACCOUNT.into(),
+            group: local,
+            created,
+            config,
+            template: String::new(),
+        };
+        self.state.lock().catalog.imports.push((stream, ids.len() as u64));
+        Ok(())
+    }
+}

@@ -1,0 +1,142 @@
+//! A member's log as raft sees it: writes take their time, and are checked.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use natterjack_cluster::driver::is_stream;
+use natterjack_raft::member::{Done, Extent, JournalLog, LogStorage, Position, Record, Vote};
+use natterjack_store::LogIndex;
+
+use super::ServerDisk;
+use crate::mutants::has;
+
+/// Names a group for the checks.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Identity {
+    pub(crate) group: u64,
+    /// The same, unique among all bootstraps.
+    pub(crate) key: u64,
+    pub(crate) stream: u64,
+}
+
+impl ServerDisk {
+    pub(crate) fn storage(&self, identity: Identity, log: Arc<JournalLog>) -> Arc<dyn LogStorage> {
+        self.write();
+        Arc::new(Written {
+            identity,
+            log,
+            disk: self.clone(),
+        })
+    }
+}
+
+/// A member's log, with a disk behind it that takes its time.
+struct Written {
+    identity: Identity,
+    log: Arc<JournalLog>,
+    disk: ServerDisk,
+}
+
+impl fmt::Debug for Written {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Written")
+            .field("log", &self.log)
+            .finish_non_exhaustive()
+    }
+}
+
+impl LogStorage for Written {
+    fn extent(&self) -> Extent {
+        let extent = self.log.extent();
+        let apart = self.disk.state.lock().votes.get(&self.identity.key).copied();
+        Extent {
+            vote: apart.or(extent.vote),
+            ..extent
+        }
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.log.failure()
+    }
+
+    fn append(&self, entries: Vec<Record>, done: Done) {
+        let checks = &self.disk.checks;
+        if let Some(first) = entries.first().filter(|_| is_stream(self.identity.group)) {
+            let before = self
+                .log
+                .extent()
+                .last
+                .filter(|last| last.index.next() == first.at.index);
+            let matches = checks.logs.lock().appended(self.identity.key, before, &entries);
+            checks.hold_for(self.identity.stream, matches);
+        }
+        let (disk, group, last) = (
+            self.disk.clone(),
+            self.identity.group,
+            entries.last().map(|entry| entry.at),
+        );
+        let done: Done = Box::new(move |outcome| {
+            disk.set_durable(group, last.filter(|_| outcome.is_ok()));
+            done(outcome);
+        });
+        if has("append-unsynced") {
+            self.log.append(entries, Box::new(|_| ()));
+            self.disk.write();
+            return done(Ok(()));
+        }
+        self.log.append(entries, self.disk.heard(done));
+        self.disk.write();
+    }
+
+    fn vote(&self, vote: Vote, done: Done) {
+        let (key, checks) = ((self.identity.key, self.disk.me), Arc::clone(&self.disk.checks));
+        let Identity { stream, group, .. } = self.identity;
+        let done: Done = Box::new(move |outcome| {
+            if outcome.is_ok() && is_stream(group) {
+                let told = checks.votes.lock().told(key, vote);
+                checks.hold_for(stream, told);
+            }
+            done(outcome);
+        });
+        if has("vote-apart") {
+            self.disk.state.lock().votes.insert(self.identity.key, vote);
+            return done(Ok(()));
+        }
+        if has("vote-unsynced") {
+            self.log.vote(vote, Box::new(|_| ()));
+            self.disk.write();
+            return done(Ok(()));
+        }
+        self.log.vote(vote, self.disk.heard(done));
+        self.disk.write();
+    }
+
+    fn doubts(&self) -> bool {
+        self.log.doubts()
+    }
+
+    fn trust(&self) {
+        self.log.trust();
+        self.disk.write();
+    }
+
+    fn cut(&self, from: LogIndex) {
+        self.log.cut(from);
+    }
+
+    fn purge(&self, upto: Position) {
+        self.log.purge(upto);
+        self.disk.write();
+    }
+
+    fn restart(&self, at: Position) {
+        self.log.restart(at);
+        self.disk.set_durable(self.identity.group, Some(at));
+        self.disk.write();
+    }
+
+    fn read(&self, range: Range<LogIndex>, max_bytes: usize) -> io::Result<Vec<Record>> {
+        self.log.read(range, max_bytes)
+    }
+}

@@ -1,0 +1,95 @@
+//! The operator's requests. Each runs on the meta leader beside everything else, and ends with that server.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use natterjack_cluster::assignment::{moves, placement};
+use natterjack_cluster::{Node as _, membership};
+use natterjack_jetstream::meta::{Assigned, Entry};
+use natterjack_jsapi::errors;
+use natterjack_jsapi::stream::Placement;
+use natterjack_raft::member::ServerId;
+
+use super::Action;
+use crate::server::Server;
+use crate::streams::{ACCOUNT, Spec};
+use crate::time::any;
+use crate::world::World;
+
+fn request<F: Future<Output: Debug> + Send + 'static>(
+    world: &World,
+    what: String,
+    run: impl FnOnce(Arc<Server>) -> F,
+) {
+    let Some(leader) = world.meta_leader() else { return };
+    let (checks, running) = (Arc::clone(world.checks()), run(Arc::clone(&leader)));
+    leader.links.spawn(async move {
+        let outcome = running.await;
+        checks.note(format_args!("operator: {what}: {outcome:?}"));
+    });
+}
+
+/// Creates a stream with as many of its replicas as a cluster has servers.
+pub(crate) async fn create_stream(world: &World, spec: &Spec) -> Option<u64> {
+    let (leader, mut config) = (world.meta_leader()?, spec.config());
+    let cluster = world.machine(world.any_server()).cluster;
+    for replicas in (1..=spec.replicas).rev() {
+        config.num_replicas = replicas;
+        if let Ok(servers) = placement::choose_near(&*leader, Some(cluster), None, &config).await {
+            let entry = Entry::Create(Box::new(Assigned::new(
+                ACCOUNT,
+                leader.wall_clock(),
+                config,
+                &servers,
+            )));
+            return leader.meta.commit(&entry, errors::STREAM_NAME_EXIST).await.ok();
+        }
+    }
+    None
+}
+
+pub(super) fn change_stream(world: &World, action: Action) -> Option<()> {
+    let spec = any(world.streams())?;
+    let assigned = world.assigned(spec)?;
+    let (server, mut config) = (*any(&assigned.members)?, assigned.config.clone());
+    match action {
+        Action::Scale => config.num_replicas = any([1, 2, 3, 3, 5])?,
+        Action::MoveToCluster => {
+            config.placement = Some(Placement {
+                cluster: any(world.clusters())?,
+                ..Placement::default()
+            })
+        }
+        _ => {}
+    }
+    let what = format!(
+        "{action:?} of {} ({server}, {} replicas)",
+        config.name, config.num_replicas
+    );
+    request(world, what, |leader| async move {
+        match action {
+            Action::Move => moves::move_off(&*leader, &assigned, server, &[]).await,
+            Action::CancelMove => moves::cancel(&*leader, &assigned).await.map(drop),
+            Action::RemovePeer => moves::remove_peer(&*leader, &assigned, server).await,
+            _ => moves::update(&*leader, &assigned, config, None).await.map(drop),
+        }
+    });
+    Some(())
+}
+
+pub(super) fn evacuate(world: &World, id: ServerId) {
+    world.mark(id, |machine| machine.was_evacuated = true);
+    request(world, format!("evacuation of {id}"), |leader| async move {
+        moves::evacuate(&*leader, id).await
+    });
+}
+
+pub(super) fn remove(world: &World, id: ServerId) {
+    request(world, format!("removal of {id}"), |leader| {
+        world.mark(id, |machine| {
+            (machine.was_removed, machine.was_evacuated) = (true, true)
+        });
+        super::disks::allow_repeats(world);
+        async move { membership::remove_server(&*leader, id).await }
+    });
+}

@@ -1,0 +1,311 @@
+//! Consumers that the stream's leader does not serve: those on a follower, and those with a group of their own.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natterjack_cluster::driver::{
+    ConsumerDriver, ConsumerStartup, MemberEvent, ReplicaDriver, Sink, consumer_group_number, group_servers,
+    ready_servers,
+};
+use natterjack_cluster::{Node as _, leadership};
+use natterjack_jetstream::meta::Assigned;
+use natterjack_jetstream::{GroupAct, GroupKey, GroupServers, Now};
+use natterjack_jsapi::GoTime;
+use natterjack_raft::member::{Flight, JournalLog};
+use natterjack_store::EntryBody;
+use openraft_rt_sim::SimRuntime;
+
+use super::{Member, Site};
+use crate::streams::OWN_GROUP;
+use crate::time::{self, ms};
+
+/// A group that has to leave a server and cannot seal its log for about this long is ended without its last acknowledgements.
+const SEAL_TIMEOUT: Duration = ms(4_000);
+
+pub(super) struct Groups {
+    startup: ConsumerStartup,
+    /// `None` while the member starts.
+    drivers: BTreeMap<GroupKey, Option<ConsumerDriver<SimRuntime>>>,
+    is_stale: bool,
+    is_swept: bool,
+    /// When each group was first seen to have a server that its stream leaves.
+    leaving: BTreeMap<GroupKey, Duration>,
+}
+
+impl Groups {
+    pub(super) fn new(stream: &ReplicaDriver<SimRuntime>) -> Self {
+        Self {
+            startup: ConsumerStartup::new(stream),
+            drivers: BTreeMap::new(),
+            is_stale: true,
+            is_swept: false,
+            leaving: BTreeMap::new(),
+        }
+    }
+
+    fn driver(&mut self, key: GroupKey) -> Option<&mut ConsumerDriver<SimRuntime>> {
+        self.drivers.get_mut(&key)?.as_mut()
+    }
+
+    fn member(&self, key: GroupKey) -> Option<Member> {
+        self.drivers.get(&key)?.as_ref()?.member().cloned()
+    }
+
+    pub(super) fn close(&mut self) -> impl Iterator<Item = Member> {
+        std::mem::take(&mut self.drivers)
+            .into_values()
+            .filter_map(|driver| driver?.member().cloned())
+    }
+}
+
+impl Site {
+    /// The id of a consumer that this server serves.
+    pub(crate) fn served(&mut self, name: &str) -> Option<u32> {
+        let consumers = self.group.consumers();
+        consumers
+            .lookup(name)
+            .filter(|id| consumers.served_by(*id).is_none())
+    }
+
+    /// Runs `call` at the stream's leader, unless the network loses it.
+    fn send_to_leader(&self, call: impl FnOnce(&mut Self, Now) + Send + 'static) {
+        let (links, group) = (Arc::clone(&self.links), self.identity.group);
+        let Some(leader) = self.driver.member().status().leader else {
+            return;
+        };
+        self.links.spawn(async move {
+            let _repeated = links
+                .call(leader, |server| async move {
+                    server
+                        .replica(group)
+                        .ok_or(io::ErrorKind::NotFound)?
+                        .with(|site, _| site.inbox.call(call));
+                    Ok(bytes::Bytes::new())
+                })
+                .await;
+        });
+    }
+
+    /// Reports the consumers that this follower serves.
+    pub(super) fn report(&mut self, now: Now) {
+        let me = self.links.me;
+        if self.driver.raft.is_attached()
+            && let Some(report) = self.group.take_report(now, &mut self.out)
+        {
+            self.send_to_leader(move |leader, now| leader.group.on_report(me, &report, now));
+        }
+    }
+
+    /// Starts members of new groups, and removes those of groups that have ended.
+    pub(super) fn match_groups(&mut self) {
+        self.groups.is_stale |= self.group.take_group_news();
+        if !self.groups.is_stale || !self.groups.startup.is_over(&self.driver) {
+            return;
+        }
+        self.groups.is_stale = false;
+        let mine = self
+            .group
+            .consumer_groups()
+            .filter(|grouped| grouped.group.servers.contains(&self.links.me));
+        let wanted: Vec<GroupKey> = mine.map(|grouped| grouped.key).collect();
+        let is_over = |key: &GroupKey, driver: &mut Option<ConsumerDriver<_>>| {
+            !wanted.contains(key) && driver.as_ref().is_some_and(|driver| !driver.is_restarting())
+        };
+        for (key, driver) in self.groups.drivers.extract_if(.., is_over) {
+            let (disk, number) = (
+                self.links.world.disk(self.links.me),
+                consumer_group_number(self.identity.group, key.token),
+            );
+            let member = driver.and_then(|driver| driver.member().cloned());
+            self.links.spawn(async move {
+                if let Some(member) = member {
+                    member.stop().await;
+                }
+                disk.remove(number);
+            });
+        }
+        for key in wanted {
+            if !self.groups.drivers.contains_key(&key) {
+                let _has_failed_disk = self.start_group(key);
+            }
+        }
+    }
+
+    fn start_group(&mut self, key: GroupKey) -> io::Result<()> {
+        self.groups.drivers.insert(key, None);
+        let (me, number) = (
+            self.links.me,
+            consumer_group_number(self.identity.group, key.token),
+        );
+        let disk = self.links.world.disk(me);
+        let known = disk.lookup(number).map(|(local, ..)| local);
+        let local = known.unwrap_or_else(|| disk.next_id());
+        disk.record(number, local, self.identity.stream, GoTime::ZERO);
+        let log = JournalLog::open(disk.store()?.member_group(local)?)?;
+        let base = self
+            .groups
+            .startup
+            .open(&mut self.group, key, me, log, known.is_some(), &mut self.out);
+        let base = base.ok_or(io::ErrorKind::NotFound)?;
+        let network = Arc::new(
+            self.links
+                .group(number, self.identity.stream, base.election_delay),
+        );
+        let (inbox, events) = (self.inbox.clone(), self.inbox.clone());
+        let sink: Sink = Arc::new(move |event| events.call(move |site, _| site.on_group_event(key, event)));
+        self.links.spawn(async move {
+            if let Ok(raft) = base.start(network, sink).await {
+                inbox.call(move |site, _| {
+                    site.groups
+                        .drivers
+                        .insert(key, Some(ConsumerDriver::new(key, raft)));
+                    site.groups.is_stale = true;
+                });
+            }
+        });
+        Ok(())
+    }
+
+    fn on_group_event(&mut self, key: GroupKey, event: MemberEvent) {
+        // The event may be the next entry.
+        self.note_progress(1);
+        if let Some(driver) = self.groups.driver(key) {
+            driver.on_event(&mut self.group, event, &mut self.out);
+        }
+    }
+
+    fn note_progress(&mut self, ahead: u64) {
+        let key = self.group.consumer_groups().next().map(|grouped| grouped.key);
+        let applied = |key| {
+            self.groups
+                .member(key)
+                .and_then(|member| member.mark().at)
+                .map_or(0, |at| at.index.0)
+        };
+        self.out.progress.own = key.map(|key| (key.token, applied(key) + ahead));
+        self.out.progress.stream = self.driver.applied().0;
+    }
+
+    /// Carries out the work of the groups.
+    pub(super) fn run_groups(&mut self, now: Now) {
+        self.note_progress(0);
+        for act in self
+            .group
+            .run_groups(!self.driver.is_suspended(), now, &mut self.out)
+        {
+            match act {
+                GroupAct::Propose {
+                    key,
+                    term,
+                    flight,
+                    entry,
+                } => {
+                    if let Some(member) = self.groups.member(key) {
+                        member.propose(term, EntryBody::Command(entry), Flight(flight));
+                    }
+                }
+                GroupAct::Report(summary) => {
+                    self.send_to_leader(move |leader, _| leader.group.on_summary(&summary))
+                }
+                GroupAct::Transfer { key, .. } => self.transfer_group(key),
+                _ => {}
+            }
+        }
+    }
+
+    fn transfer_group(&self, key: GroupKey) {
+        let (links, inbox, member) = (
+            Arc::clone(&self.links),
+            self.inbox.clone(),
+            self.groups.member(key),
+        );
+        self.links.spawn(async move {
+            if let Some(member) = member {
+                let _leads_on = leadership::transfer(&member, links.me, &links.peers(), None).await;
+            }
+            inbox.call(move |site, _| site.group.resume_group(key));
+        });
+    }
+
+    /// Maintains this server's members. The stream's leader also creates and ends groups, and takes consumers back from lost servers.
+    pub(super) fn tick_consumers(&mut self, assigned: Option<&Assigned>, now: Now) {
+        self.group.tick_groups();
+        self.sweep_logs();
+        for (&key, driver) in &mut self.groups.drivers {
+            let Some(restart) = driver
+                .as_mut()
+                .and_then(|driver| driver.tick(&mut self.group, now, &mut self.out))
+            else {
+                continue;
+            };
+            let inbox = self.inbox.clone();
+            self.links.spawn(async move {
+                let started = restart.await;
+                inbox.call(move |site, _| {
+                    site.groups.is_stale = true;
+                    let _repeated = site.groups.driver(key).map(|driver| driver.install(started));
+                });
+            });
+        }
+        let Some(assigned) = assigned.filter(|_| self.term().is_some()) else {
+            return;
+        };
+        let (peers, members) = (self.links.peers(), self.driver.member().status().members);
+        let staying = &group_servers(assigned, &peers);
+        self.group.plan_groups(
+            GroupServers {
+                staying,
+                ready: &ready_servers(staying, &members, &peers),
+            },
+            now,
+            &mut self.out,
+        );
+        let is_shrunk = self.group.stream().config().num_replicas <= 2;
+        for grouped in self.group.consumer_groups() {
+            let is_leaving = is_shrunk || grouped.group.servers.iter().any(|id| !staying.contains(id));
+            if is_leaving
+                && time::now()
+                    >= *self.groups.leaving.entry(grouped.key).or_insert_with(time::now) + SEAL_TIMEOUT
+            {
+                self.out
+                    .checks
+                    .deliveries
+                    .lock()
+                    .allow_repeats(self.identity.stream, OWN_GROUP);
+            }
+        }
+        let is_lost =
+            |server| server != 0 && !(self.links.is_online(server) && members.all().contains(&server));
+        for (id, _) in Vec::from_iter(
+            self.group
+                .consumers()
+                .away()
+                .filter(|(_, server)| is_lost(*server)),
+        ) {
+            self.group.hand_over(id, 0, now, &mut self.out);
+        }
+    }
+
+    /// Removes the logs of groups that ended before the start.
+    fn sweep_logs(&mut self) {
+        if self.groups.is_stale
+            || self.driver.member().doubts()
+            || std::mem::replace(&mut self.groups.is_swept, true)
+        {
+            return;
+        }
+        let (disk, stream) = (self.links.world.disk(self.links.me), self.identity.group);
+        let is_used = |log: &u64| {
+            self.groups
+                .drivers
+                .keys()
+                .any(|key| consumer_group_number(stream, key.token) == *log)
+        };
+        disk.consumer_logs(stream)
+            .into_iter()
+            .filter(|log| !is_used(log))
+            .for_each(|log| disk.remove(log));
+    }
+}

@@ -1,0 +1,371 @@
+//! One run of a server's process, and its links to the others: heartbeats, calls between raft members, and elections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use natterjack_cluster::driver::{Network, Registration, is_stream};
+use natterjack_cluster::membership::identity;
+use natterjack_cluster::membership::quorum::{self, LOST_AFTER, Losses};
+use natterjack_cluster::{LEVEL_RECOVERY, Peer};
+use natterjack_raft::member::{
+    Act, Elections, Heard, Inbox, JournalLog, Mark, ServerId, Start, Transport, Way,
+};
+use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
+
+use super::{Member, Server};
+use crate::disk::Identity;
+use crate::time::{ms, now, random, spawn, within};
+use crate::world::World;
+
+/// Silence after which a server counts as offline.
+const SILENCE: Duration = ms(1_000);
+const CALL_TIMEOUT: Duration = ms(12_000);
+
+/// The heartbeat of a server.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Beat {
+    pub(super) cluster_id: u64,
+    pub(super) is_removed: bool,
+    leads: Arc<[u64]>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    heard: Heard,
+    beat: Beat,
+}
+
+impl Known {
+    fn is_online(&self) -> bool {
+        !self.heard.refuses && now() <= self.heard.at + SILENCE
+    }
+}
+
+struct Seat {
+    member: Member,
+    elections: Elections,
+    campaigns_from: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) beat: Beat,
+    pub(super) lost: BTreeSet<ServerId>,
+    pub(super) rescue_until: Duration,
+    known: BTreeMap<ServerId, Known>,
+    tasks: Vec<AbortHandle>,
+    members: Vec<Member>,
+    has_ended: bool,
+}
+
+pub(crate) struct Links {
+    pub(crate) me: ServerId,
+    pub(crate) world: World,
+    incarnation: u64,
+    started: Duration,
+    pub(super) state: Mutex<State>,
+    seats: Mutex<BTreeMap<u64, Seat>>,
+}
+
+impl Links {
+    pub(super) fn new(me: ServerId, world: &World) -> Arc<Self> {
+        Arc::new(Self {
+            me,
+            world: world.clone(),
+            incarnation: random(u64::MAX),
+            started: now(),
+            state: Mutex::default(),
+            seats: Mutex::default(),
+        })
+    }
+
+    /// Runs `task` until the process ends.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (mut state, (task, abort)) = (self.state.lock(), abortable(task));
+        if !state.has_ended {
+            state.tasks.push(abort);
+            spawn(async move { _ = task.await });
+        }
+    }
+
+    /// Ends the process, and returns all members that it has started.
+    pub(super) fn end(&self) -> Vec<Member> {
+        self.seats.lock().clear();
+        let mut state = self.state.lock();
+        state.has_ended = true;
+        state.tasks.drain(..).for_each(|task| task.abort());
+        std::mem::take(&mut state.members)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.lock().has_ended
+    }
+
+    pub(super) fn peers(&self) -> Vec<Peer> {
+        let state = self.state.lock();
+        let peer = |(id, known): (&ServerId, &Known)| Peer {
+            id: *id,
+            cluster: self.world.machine(*id).cluster.into(),
+            is_online: known.is_online(),
+            last_heard: now() - known.heard.at,
+            has_jetstream: !known.beat.is_removed,
+            level: LEVEL_RECOVERY,
+            ..Peer::default()
+        };
+        state.known.iter().map(peer).collect()
+    }
+
+    pub(super) fn is_online(&self, id: ServerId) -> bool {
+        self.state.lock().known.get(&id).is_some_and(Known::is_online)
+    }
+
+    pub(super) fn claims_lead(&self, id: ServerId, group: u64) -> bool {
+        id != self.me
+            && self
+                .state
+                .lock()
+                .known
+                .get(&id)
+                .is_some_and(|known| known.is_online() && known.beat.leads.contains(&group))
+    }
+
+    pub(super) fn silent(&self) -> BTreeSet<ServerId> {
+        let state = self.state.lock();
+        let heard = |id: &ServerId| state.known.get(id).map_or(self.started, |known| known.heard.at);
+        self.world
+            .all_ids()
+            .into_iter()
+            .filter(|id| now() >= heard(id) + LOST_AFTER)
+            .collect()
+    }
+
+    pub(crate) fn is_rescuing(&self) -> bool {
+        now() < self.state.lock().rescue_until
+    }
+
+    /// Whether any group here has no quorum.
+    pub(super) fn needs_rescue(&self) -> bool {
+        let online = self
+            .world
+            .all_ids()
+            .into_iter()
+            .filter(|id| self.is_online(*id))
+            .collect();
+        self.seats
+            .lock()
+            .values()
+            .any(|seat| quorum::needs_rescue(&seat.member.status(), &online))
+    }
+
+    fn with_losses<T>(&self, read: impl FnOnce(Losses<'_>) -> T) -> Option<T> {
+        let is_rescuing = self.is_rescuing();
+        let removed = &self.state.lock().lost.clone();
+        (is_rescuing || !removed.is_empty()).then(|| {
+            read(Losses {
+                peers: &self.peers(),
+                removed,
+                is_rescuing,
+            })
+        })
+    }
+
+    /// Carries a call to server `to` and its reply back.
+    pub(super) async fn call<F: Future<Output = io::Result<Bytes>> + Send>(
+        &self,
+        to: ServerId,
+        answer: impl FnOnce(Arc<Server>) -> F,
+    ) -> io::Result<Bytes> {
+        let network = self.world.network();
+        if self.has_ended() {
+            return Err(io::ErrorKind::NotConnected.into());
+        }
+        network.cross(self.me, to).await?;
+        let server = self
+            .world
+            .server(to)
+            .filter(|server| !identity::conflict(self.cluster_id(), server.links.cluster_id()));
+        let server = server.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let links = Arc::clone(&server.links);
+        let reply = within(CALL_TIMEOUT, answer(server))
+            .await
+            .filter(|_| !links.has_ended())
+            .ok_or(io::ErrorKind::TimedOut)?;
+        network.cross(to, self.me).await?;
+        reply
+    }
+
+    pub(super) fn cluster_id(&self) -> u64 {
+        self.state.lock().beat.cluster_id
+    }
+
+    /// Takes the heartbeats of the servers in reach.
+    pub(super) fn hear(&self) {
+        for id in self
+            .world
+            .all_ids()
+            .into_iter()
+            .filter(|id| self.world.network().connects(*id, self.me))
+        {
+            let beat = self
+                .world
+                .server(id)
+                .map(|server| (server.links.incarnation, server.links.state.lock().beat.clone()));
+            let mut state = self.state.lock();
+            if let Some((incarnation, beat)) =
+                beat.filter(|(_, beat)| !identity::conflict(beat.cluster_id, state.beat.cluster_id))
+            {
+                let heard = Heard {
+                    at: now(),
+                    incarnation,
+                    ..Heard::default()
+                };
+                state.known.insert(id, Known { heard, beat });
+            } else if let Some(known) = state.known.get_mut(&id) {
+                known.heard.refuses = true;
+            }
+        }
+    }
+
+    /// Runs the heartbeats and elections of all groups. With `asks`, members that may have missed a commit ask their leader.
+    pub(super) fn run_elections(&self, asks: bool) {
+        let mut leads = Vec::new();
+        for (group, seat) in &mut *self.seats.lock() {
+            let status = seat.member.status();
+            let heard = |(id, known): (&ServerId, &Known)| {
+                (
+                    *id,
+                    Heard {
+                        leads: known.beat.leads.contains(group),
+                        ..known.heard
+                    },
+                )
+            };
+            let members = status.members.all();
+            let mut heard = self
+                .state
+                .lock()
+                .known
+                .iter()
+                .filter(|(id, _)| **id != self.me && members.contains(id))
+                .map(heard)
+                .collect();
+            self.with_losses(|losses| losses.add_stand_ins(*group, &status.members, &mut heard, now()));
+            let act = seat.elections.decide(now(), &status, &heard, random(u64::MAX));
+            seat.member
+                .set_leader_alive_for(seat.elections.leader_alive_for());
+            match act {
+                Some(Act::Elect { .. }) if now() < seat.campaigns_from && status.leader.is_none() => {}
+                Some(act) => seat.member.act(act),
+                None if asks && seat.member.may_lack_news(&status) => seat.member.ask_leader(),
+                None => {}
+            }
+            leads.extend(status.leads.then_some(*group));
+        }
+        self.state.lock().beat.leads = leads.into();
+        if self.is_rescuing() && !self.needs_rescue() {
+            self.state.lock().rescue_until = Duration::ZERO;
+        }
+    }
+
+    fn member(&self, group: u64) -> Option<Member> {
+        Some(Arc::clone(&self.seats.lock().get(&group)?.member))
+    }
+
+    /// The network of a group that belongs to `stream`.
+    pub(super) fn group(self: &Arc<Self>, group: u64, stream: u64, election_delay: Duration) -> GroupLinks {
+        let identity = Identity {
+            group,
+            key: group ^ ((self.cluster_id() % 999_983) << 16),
+            stream,
+        };
+        GroupLinks {
+            links: Arc::clone(self),
+            identity,
+            campaigns_from: now() + election_delay,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct GroupLinks {
+    links: Arc<Links>,
+    pub(super) identity: Identity,
+    campaigns_from: Duration,
+}
+
+struct Seated(Arc<Links>, u64, Member);
+
+impl Drop for Seated {
+    fn drop(&mut self) {
+        self.0
+            .seats
+            .lock()
+            .retain(|group, seat| *group != self.1 || !Arc::ptr_eq(&seat.member, &self.2));
+    }
+}
+
+impl Network<SimRuntime> for GroupLinks {
+    fn start(
+        &self,
+        mark: Mark,
+        log: Arc<JournalLog>,
+        inbox: Inbox,
+    ) -> BoxFuture<'_, io::Result<natterjack_raft::Member<SimRuntime>>> {
+        let me = self.links.me;
+        let storage = self.links.world.disk(me).storage(self.identity, log);
+        Box::pin(natterjack_raft::Member::start(
+            Start {
+                me,
+                mark,
+                ..Start::default()
+            },
+            storage,
+            self.clone(),
+            inbox,
+        ))
+    }
+
+    fn register(&self, member: &Member) -> Registration {
+        let (links, group) = (&self.links, self.identity.group);
+        let seat = Seat {
+            member: Arc::clone(member),
+            elections: Elections::new(links.me, group),
+            campaigns_from: self.campaigns_from,
+        };
+        links.seats.lock().insert(group, seat);
+        links.state.lock().members.push(Arc::clone(member));
+        Box::new(Seated(Arc::clone(links), group, Arc::clone(member)))
+    }
+}
+
+impl Transport for GroupLinks {
+    async fn call(&self, to: ServerId, request: Bytes, _way: Way) -> io::Result<Bytes> {
+        let (links, group) = (&self.links, self.identity.group);
+        let stand_in =
+            |losses: Losses<'_>| losses.answer(to, group, &links.member(group)?.status().members, &request);
+        if !links.is_online(to)
+            && let Some(reply) = links.with_losses(stand_in).flatten()
+        {
+            return reply;
+        }
+        links
+            .call(to, |server| async move {
+                server
+                    .links
+                    .member(group)
+                    .ok_or(io::ErrorKind::NotFound)?
+                    .answer(request)
+                    .await
+            })
+            .await
+    }
+
+    fn is_recovery_managed(&self) -> bool {
+        is_stream(self.identity.group)
+    }
+}

@@ -200,6 +200,30 @@ async fn stored_groups_and_deletions_of_consumers_hold() -> Outcome {
 }
 
 #[tokio::test]
+async fn stored_promotions_and_recreated_streams_hold() -> Outcome {
+    if is_original().await? {
+        return Ok(());
+    }
+    let servers = open_cluster(&stores().join("dbfc48c")).await?;
+    let client = servers[0].client().await?;
+    for (stream, count) in [("PROMOTED", 25), ("EMPTIED", 5)] {
+        let set_aside = format!("'$G > {stream}' with 20 messages is not taken back");
+        eventually(&set_aside, LED, || async {
+            Ok(servers[2].log()?.contains(&set_aside).then_some(()))
+        })
+        .await?;
+        let call = format!("CONSUMER.INFO.{stream}.C");
+        let pending = eventually(&call, LED, || async {
+            let info = within("an answer", ANSWERED, api(&client, &call, "")).await;
+            Ok(info.unwrap_or_default()["num_pending"].as_u64())
+        })
+        .await?;
+        assert_eq!(pending, count, "{stream}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn stores_of_released_versions_open_whole() -> Outcome {
     if is_original().await? {
         return Ok(());

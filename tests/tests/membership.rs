@@ -245,6 +245,52 @@ fn a_scale_down_gets_a_stream_back_and_the_lost_copy_is_set_aside() -> Outcome {
 }
 
 #[test]
+fn evacuating_an_offline_peer_waits_for_its_copy_and_removing_it_does_not() -> Outcome {
+    run_within(LIMIT, async {
+        let mut servers = cluster(3, ACCOUNTS).await?;
+        let mut holder = create(&servers, 1).await?[0];
+        for (call, pointer, expected) in [
+            ("EVACUATE", "/error/err_code", 10118),
+            ("REMOVE", "/state/messages", 0),
+        ] {
+            servers[holder].kill().await?;
+            let client = servers[(holder + 1) % 3].client().await?;
+            let info_has = async |pointer: &str, expected: u64| {
+                eventually(&format!("{pointer} is {expected}"), SOON, || async {
+                    let info = within(
+                        "an answer",
+                        Duration::from_secs(2),
+                        api(&client, "STREAM.INFO.S", ""),
+                    )
+                    .await;
+                    Ok((info.unwrap_or_default().pointer(pointer) == Some(&json!(expected))).then_some(()))
+                })
+                .await
+            };
+            info_has("/error/err_code", 10118).await?;
+            succeed(
+                &client,
+                &format!("STREAM.PEER.{call}.S"),
+                json!({"peer": format!("n{}", holder + 1)}),
+            )
+            .await?;
+            info_has(pointer, expected).await?;
+            if call == "EVACUATE" {
+                servers[holder].restart().await?;
+                says(
+                    &servers[holder],
+                    "Removing the replica of stream 'A > S' with 20 messages",
+                )
+                .await?;
+                joined(&servers).await?;
+                holder = holders(&servers[holder], 1).await?[0];
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_stream_that_is_reassigned_twice_waits_for_its_offline_copy() -> Outcome {
     run_within(LIMIT, async {
         let mut servers = cluster(4, ACCOUNTS).await?;

@@ -26,6 +26,8 @@ pub enum Standing {
     NoQuorum,
     /// All its servers are offline.
     Offline,
+    /// It is moving to this server, and its previous ones are offline.
+    AwaitsCopy,
     Elsewhere,
 }
 
@@ -46,6 +48,7 @@ pub fn role(
             Role::Refuse(errors::CLUSTER_NOT_AVAIL)
         }
         (Some(Standing::NoQuorum), _) => without_quorum(call),
+        (Some(Standing::AwaitsCopy), _) => Role::Refuse(errors::STREAM_OFFLINE),
         (Some(Standing::Offline), Standing::Leads) => while_offline(call),
         _ => return Role::Silent,
     };

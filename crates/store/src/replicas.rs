@@ -148,7 +148,9 @@ impl Store {
         });
         let journal = Replay {
             member: Some(MemberReplay {
-                lacks_entries: found.is_damaged || head.is_some(),
+                lacks_entries: found.is_damaged
+                    || head.is_some()
+                    || (kind == Kind::Sole && found.entries.is_empty()),
                 rebuild_before,
             }),
             ..Replay::default()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::damage::ASIDE;
 use crate::disk::Disk;
 use crate::ids::{GroupId, LogIndex};
 use crate::label::Label;
@@ -96,7 +97,7 @@ impl Store {
                 .disk()
                 .list(&dir)?
                 .iter()
-                .any(|name| name.starts_with("CHECKPOINT"));
+                .any(|name| name.starts_with("CHECKPOINT") || name.ends_with(ASIDE));
         if is_empty {
             self.remove_stray(stray.id)?;
             return Ok(None);

@@ -140,3 +140,31 @@ fn replicas_of_earlier_versions_open_whole() {
         store.shutdown();
     }
 }
+
+#[test]
+fn segments_of_a_sole_replica_outlive_its_journal_and_checkpoints() {
+    let folder = tempfile::tempdir().unwrap();
+    let names = |dir: &Path| Vec::from_iter(fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()));
+    let streams = folder.path().join("streams");
+    copy(&kept().join("plain/streams"), &streams);
+    for name in ["CHECKPOINT", "CHECKPOINT.copy"] {
+        fs::remove_file(names(&streams)[0].join(name)).unwrap();
+    }
+    let store = open(folder.path(), "plain");
+    drop(
+        store
+            .open_sole_member_stream(STREAM, &StreamOptions::default())
+            .unwrap(),
+    );
+    let aside = store
+        .set_aside(&store.stray(STREAM).unwrap(), "it starts empty")
+        .unwrap();
+    let files = names(&aside.unwrap());
+    assert!(
+        files
+            .iter()
+            .any(|file| file.to_string_lossy().ends_with(".dat.damaged")),
+        "{files:?}"
+    );
+    store.shutdown();
+}

@@ -29,6 +29,18 @@ pub fn is_offline(node: &impl Node, assigned: &Assigned) -> bool {
     !assigned.members.iter().any(|id| node.is_online(*id))
 }
 
+/// The server that answers for a moving stream while none of its previous servers is `online`.
+pub fn responder_for_move(node: &impl Node, group: u64, online: &BTreeSet<ServerId>) -> Option<ServerId> {
+    let meta = node.meta();
+    let is_waiting = meta.read(|registry| {
+        registry
+            .origin(group)
+            .is_some_and(|origin| origin.members.is_disjoint(online))
+    });
+    let assigned = meta.assigned(group).filter(|_| is_waiting)?;
+    assigned.members.intersection(online).next().copied()
+}
+
 /// The assigned servers of a stream: its `leader`, then the other online ones.
 pub fn by_importance(node: &impl Node, assigned: &Assigned, leader: ServerId) -> Vec<ServerId> {
     let mut members = Vec::from_iter(assigned.members.iter().copied());

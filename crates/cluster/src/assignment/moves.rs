@@ -111,7 +111,7 @@ async fn abandon<N: Node>(node: &N, assigned: &Assigned, servers: &[ServerId]) {
     if !servers.is_empty() {
         ask_all(
             node,
-            &assigned.members,
+            &node.online(),
             &rpc::Abandon {
                 group: assigned.group,
                 servers,
@@ -211,12 +211,17 @@ async fn replace<N: Node>(
     assign(node, assigned, &members).await
 }
 
-/// Replaces one server of a stream. If that is offline, it no longer counts for the stream's quorum.
-pub async fn remove_peer<N: Node>(node: &N, assigned: &Assigned, server: ServerId) -> Result<(), ApiError> {
+/// Replaces one server of a stream. If the stream needs that server's copy, it waits for it.
+pub async fn evacuate_peer<N: Node>(node: &N, assigned: &Assigned, server: ServerId) -> Result<(), ApiError> {
     match replace(node, assigned, server, false).await {
-        Err(error) if error != errors::CLUSTER_NOT_AVAIL => return Err(errors::PEER_REMAP),
-        outcome => outcome?,
+        Err(error) if error != errors::CLUSTER_NOT_AVAIL => Err(errors::PEER_REMAP),
+        outcome => outcome,
     }
+}
+
+/// Replaces one server of a stream. If that is offline, its copy is given up.
+pub async fn remove_peer<N: Node>(node: &N, assigned: &Assigned, server: ServerId) -> Result<(), ApiError> {
+    evacuate_peer(node, assigned, server).await?;
     abandon(node, assigned, &[server]).await;
     Ok(())
 }

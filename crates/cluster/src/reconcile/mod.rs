@@ -128,7 +128,7 @@ impl Scheduler {
         self.recover_at.retain(|group, _| stored.contains(group));
         meta.reconciler.abandoned.lock().retain(|group, servers| {
             servers.retain(|id| !online.contains(id));
-            stored.contains(group) && !servers.is_empty()
+            meta.assigned(*group).is_some() && !servers.is_empty()
         });
         let mut jobs = meta.read(|registry| plan::plan(node.me(), registry, &open, &stored));
         jobs.extend(

@@ -36,7 +36,7 @@ impl ApiTask {
             }
             ApiCall::StreamPeerRemove { stream } | ApiCall::StreamPeerEvacuate { stream } => {
                 match wanted_peer(&self.account, request, call) {
-                    Ok(peer) => remove_peer(&self.account, group, &peer, stream).await,
+                    Ok(peer) => replace_peer(&self.account, group, call, &peer, stream).await,
                     Err(error) => Err(error),
                 }
             }
@@ -222,11 +222,20 @@ async fn step_down(
 }
 
 /// Replaces a server of a stream by another one.
-async fn remove_peer(account: &JsAccount, group: &MetaGroup, peer: &str, name: &str) -> Result<(), ApiError> {
+async fn replace_peer(
+    account: &JsAccount,
+    group: &MetaGroup,
+    call: &ApiCall<'_>,
+    peer: &str,
+    name: &str,
+) -> Result<(), ApiError> {
     let assigned = listed(account, group, name)?;
     let gone = group.server(peer).filter(|id| assigned.members.contains(id));
     let gone = gone.ok_or(errors::CLUSTER_PEER_NOT_MEMBER)?;
-    moves::remove_peer(group, &assigned, gone).await
+    match call {
+        ApiCall::StreamPeerRemove { .. } => moves::remove_peer(group, &assigned, gone).await,
+        _ => moves::evacuate_peer(group, &assigned, gone).await,
+    }
 }
 
 impl MetaGroup {

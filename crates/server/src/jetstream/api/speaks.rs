@@ -41,9 +41,10 @@ impl ApiTask {
         let replica = group
             .held
             .get(number)
-            .filter(|replica| replica.leads() || replica.speaks_without_quorum());
+            .filter(|replica| replica.leads() || replica.is_stranded());
         let stream = assigned.map(|assigned| match &replica {
             Some(replica) if replica.speaks_without_quorum() => Standing::NoQuorum,
+            Some(replica) if replica.is_stranded() => Standing::AwaitsCopy,
             Some(_) => Standing::Leads,
             None if group.is_away(&assigned) => Standing::Offline,
             None => Standing::Elsewhere,

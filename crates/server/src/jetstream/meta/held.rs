@@ -72,6 +72,11 @@ impl Replica {
 
     /// Whether the stream has had no quorum for a while, and this server answers in place of a leader.
     pub(crate) fn speaks_without_quorum(&self) -> bool {
+        self.is_stranded() && !self.stream.replicas().members.all().is_empty()
+    }
+
+    /// As [`Self::speaks_without_quorum`], and also for a new replica, which has no state to answer from.
+    pub(crate) fn is_stranded(&self) -> bool {
         !self.leads()
             && self
                 .stranded

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use natterjack_cluster::assignment::responder_for_move;
 use natterjack_cluster::membership::quorum::responder;
 
 use super::advisories;
@@ -52,12 +53,17 @@ impl MetaGroup {
         let mut stranded = BTreeSet::new();
         // Thousands of groups are not looked at while every server is there.
         if !self.status().members.all().is_subset(&there) || self.peers.all().len() > there.len() {
-            let speaks = |replica: &Replica| {
-                !replica.leads()
-                    && responder(&replica.stream.replicas().members, &there) == Some(self.peers.me())
+            let speaks = |group, replica: &Replica| {
+                let status = replica.stream.replicas();
+                let responder = if status.members.all().is_empty() && status.leader.is_none() {
+                    responder_for_move(self, group, &there)
+                } else {
+                    responder(&status.members, &there)
+                };
+                !replica.leads() && responder == Some(self.peers.me())
             };
             let held = self.held.all().into_iter();
-            stranded.extend(held.filter_map(|(group, replica)| speaks(&replica).then_some(group)));
+            stranded.extend(held.filter_map(|(group, replica)| speaks(group, &replica).then_some(group)));
         }
         for replica in self.held.note_stranded(&stranded, Instant::now()) {
             advisories::quorum_lost(self, &replica).await;

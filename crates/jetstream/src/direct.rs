@@ -223,7 +223,11 @@ fn multi_last(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
     let mut budget = budget(request, bytes_max);
     let mut messages = Vec::new();
     for seq in wanted.iter().take(count) {
-        let Ok(message) = store.load(*seq) else { continue };
+        let message = match store.load(*seq) {
+            Ok(message) => message,
+            Err(natterjack_store::LoadError::Lost) => return Err(DAMAGED),
+            Err(_) => continue,
+        };
         let enough = budget.takes(&message);
         messages.push(message);
         if enough {

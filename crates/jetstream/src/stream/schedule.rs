@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_jsapi::{ApiError, errors, headers};
-use natterjack_store::{BatchBuilder, Message, RecordView, Seq, flags};
+use natterjack_store::{BatchBuilder, LoadError, Message, RecordView, Seq, flags};
 use natterjack_subject::{is_valid_literal, matches};
 
 use super::Stream;
@@ -15,7 +15,7 @@ use crate::cron::{self, BadSchedule};
 
 /// Header value that removes a completed schedule.
 const PURGE: &[u8] = b"purge";
-/// Delay until a single schedule is tried again when the account or server has no room for its message.
+/// Delay until a schedule is tried again whose message is damaged, or finds no room.
 const RETRY_DELAY_NS: i64 = 1_000_000_000;
 
 /// Schedules of a stream, by subject, and when each is due.
@@ -223,6 +223,14 @@ impl Stream {
         None
     }
 
+    /// A schedule, and the last message of its source if there is one.
+    fn load_with_source(&mut self, seq: Seq) -> Result<(Message, Option<Message>), LoadError> {
+        let schedule = self.store.load(seq)?;
+        let source = value(schedule.headers(), headers::SCHEDULE_SOURCE)
+            .and_then(|source| self.store.last_for(source));
+        Ok((schedule, source.map(|seq| self.store.load(seq)).transpose()?))
+    }
+
     /// Publishes the message of the next due schedule; returns `false` if none is due.
     pub(crate) fn fire(
         &mut self,
@@ -240,15 +248,18 @@ impl Stream {
             }
             return true;
         }
-        let Ok(schedule) = self.store.load(seq) else {
-            return true;
+        let retry_ns = now.wall_ns.saturating_add(RETRY_DELAY_NS);
+        let (schedule, source) = match self.load_with_source(seq) {
+            Ok(both) => both,
+            Err(LoadError::Lost) => {
+                self.schedules.set(&subject, seq, retry_ns);
+                return true;
+            }
+            Err(_) => return true,
         };
         let Ok(next) = due(schedule.headers(), at, now.wall_ns) else {
             return true;
         };
-        let source = value(schedule.headers(), headers::SCHEDULE_SOURCE)
-            .and_then(|source| self.store.last_for(source))
-            .and_then(|seq| self.store.load(seq).ok());
         let block = generated(&schedule, source.as_ref(), next);
         let content = source.as_ref().unwrap_or(&schedule);
         let target = value(schedule.headers(), headers::SCHEDULE_TARGET).unwrap_or_default();
@@ -268,7 +279,6 @@ impl Stream {
         }
         let wanted = interest(message.subject);
         if wanted && self.check_usage(&message).is_err() {
-            let retry_ns = now.wall_ns.saturating_add(RETRY_DELAY_NS);
             self.schedules.set(&subject, seq, next.at_ns.max(retry_ns));
             return true;
         }

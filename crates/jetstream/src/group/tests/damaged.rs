@@ -1,9 +1,23 @@
-//! Consumers at a message that cannot be read.
+//! Consumers, gets and schedules at a message that cannot be read.
 
 use natterjack_jsapi::request::MsgGet;
+use natterjack_jsapi::stream::StreamConfig;
 
 use super::{SECOND, World};
 use crate::direct;
+use crate::stream::Incoming;
+
+/// Flips a bit of the stored payload `second`.
+fn damage_second(world: &mut World) {
+    world.checkpoint();
+    let mut files = world.disk.files().into_iter().map(|(path, _)| path);
+    let segment = files
+        .find(|path| path.extension().is_some_and(|kind| kind == "dat"))
+        .unwrap();
+    let content = world.disk.content(&segment).unwrap();
+    let at = content.windows(6).position(|bytes| bytes == b"second").unwrap();
+    assert!(world.disk.flip(&segment, at, 0));
+}
 
 /// A consumer that has got `delivered` of three messages, after a restart that finds the second one damaged.
 fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
@@ -14,14 +28,7 @@ fn damaged(replicas: i64, delivered: usize) -> (World, u32) {
     let id = world.consumer("c", |_| {});
     world.pull(id, &delivered.to_string());
     world.pass(SECOND);
-    world.checkpoint();
-    let mut files = world.disk.files().into_iter().map(|(path, _)| path);
-    let segment = files
-        .find(|path| path.extension().is_some_and(|kind| kind == "dat"))
-        .unwrap();
-    let content = world.disk.content(&segment).unwrap();
-    let at = content.windows(6).position(|bytes| bytes == b"second").unwrap();
-    assert!(world.disk.flip(&segment, at, 0));
+    damage_second(&mut world);
     let mut world = world.restart(|_| {});
     world.group.stream.config.num_replicas = replicas;
     // The ack wait ends.
@@ -71,4 +78,35 @@ fn a_get_tells_a_damaged_message_from_a_missing_one() {
         [status(1), status(2), status(9)],
         [None, Some("500 Message Is Damaged"), Some(direct::NOT_FOUND)]
     );
+}
+
+#[test]
+fn a_damaged_last_message_is_not_taken_for_an_empty_subject() {
+    let scheduling = |config: &mut StreamConfig| config.allow_msg_schedules = true;
+    let mut world = World::new(scheduling);
+    world.publish("s.source", "second");
+    let schedule = Incoming {
+        subject: b"s.timer",
+        reply: None,
+        headers: b"NATS/1.0\r\nNats-Schedule: @every 10s\r\nNats-Schedule-Source: s.source\r\nNats-Schedule-Target: s.run\r\n\r\n",
+        payload: b"default",
+    };
+    world.group.publish(world.now, &schedule, &mut world.fx);
+    world.settle();
+    world.pass(SECOND);
+    damage_second(&mut world);
+    let mut world = world.restart(scheduling);
+    world.pass(11 * SECOND);
+    assert_eq!(world.group.store().last_for(b"s.run"), None);
+    let request = MsgGet {
+        multi_last: vec!["s.>".into()],
+        ..MsgGet::default()
+    };
+    assert_eq!(
+        direct::answer(world.group.store(), &request, 0).err(),
+        Some("500 Message Is Damaged")
+    );
+    world.publish("s.source", "third");
+    world.pass(SECOND);
+    assert!(world.group.store().last_for(b"s.run").is_some());
 }

@@ -425,6 +425,7 @@ mod tests {
         let mut elections = Elections::new(1, 0);
         let status = Status {
             leads: true,
+            serves: true,
             ..following(1)
         };
         let beats = (0..20).filter(|n| elections.decide(ms(n * 50), &status, &heard(ms(0)), 0).is_some());

@@ -22,6 +22,7 @@ mod proposer;
 mod reporter;
 mod settings;
 mod stand_in;
+mod status;
 mod storage;
 mod thrift;
 mod types;
@@ -57,6 +58,7 @@ pub use settings::LEASE_MS;
 pub use stand_in::agree as agree_for_lost;
 #[doc(hidden)]
 pub use stand_in::report_lost;
+pub use status::{Lack, Status};
 pub use storage::{Done, Extent, LogStorage, Record};
 
 use doubt::Doubt;
@@ -72,45 +74,6 @@ use wire::{Call, Here, Reply, Response};
 
 /// Longest time until openraft knows of a checkpoint.
 const KNOWN: Duration = Duration::from_secs(10);
-
-/// State that a member must copy, because the leader's log no longer has the entries. Its driver copies it from another
-/// member, and restarts the member from there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lack {
-    /// The leader, which has the state.
-    pub leader: ServerId,
-    /// The state must include this entry.
-    pub at: LogIndex,
-}
-
-/// Status of a member and its group.
-#[derive(Debug, Clone, Default)]
-pub struct Status {
-    /// The leader.
-    pub leader: Option<ServerId>,
-    /// Whether this member leads.
-    pub leads: bool,
-    /// Whether its driver knows that.
-    pub serves: bool,
-    /// The term.
-    pub term: u64,
-    /// The last entry in the log.
-    pub last: Option<LogIndex>,
-    /// Last purged entry.
-    pub purged: Option<LogIndex>,
-    /// Last entry passed to the driver.
-    pub committed: Option<LogIndex>,
-    /// The group's servers.
-    pub members: Members,
-    /// On the leader, the known end of each server's log.
-    pub matched: BTreeMap<ServerId, Option<LogIndex>>,
-    /// Why the member has ended, if its log failed. It must be restarted from stored data.
-    pub failure: Option<String>,
-    /// State that the member must copy, since it will not get the entries.
-    pub lacks: Option<Lack>,
-    /// Whether its disk may have lost data that others rely on. It does not vote until it has everything again.
-    pub doubts: bool,
-}
 
 /// Identity and starting point of a member.
 #[derive(Debug, Clone, Default)]

@@ -133,7 +133,15 @@ impl<Rt: AsyncRuntime> RaftLogReader<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
-        Ok(self.storage.extent().vote.map(Vote::to_raft))
+        let Extent { vote, last, .. } = self.storage.extent();
+        // After the loss of its vote, a member must not stand in a term that its log has passed. New groups may begin in term 1.
+        let is_ahead = |last: &Position| last.term > vote.map_or(0, |vote| vote.term).max(1);
+        let for_nobody = last.filter(is_ahead).map(|last| Vote {
+            term: last.term,
+            server: 0,
+            committed: false,
+        });
+        Ok(for_nobody.or(vote).map(Vote::to_raft))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {

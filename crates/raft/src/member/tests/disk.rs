@@ -101,6 +101,11 @@ impl SimLog {
         );
     }
 
+    pub(super) fn lose_vote(&self) {
+        let mut state = self.state.lock();
+        (state.now.vote, state.durable.vote) = (None, None);
+    }
+
     fn push(&self, write: Write, done: Option<Done>) {
         let mut state = self.state.lock();
         state.now.take(&write);

@@ -284,3 +284,26 @@ fn nothing_acknowledged_is_lost_under_random_faults() {
         SimRuntime::with_seed(seed).block_on(chaos::<disk::SimLog>(seed));
     }
 }
+
+#[test]
+fn members_that_lost_their_votes_elect_in_a_later_term_than_their_logs() {
+    SimRuntime::with_seed(1).block_on(async move {
+        let world = World::<Words>::form(&ALL).await;
+        let mut term = 0;
+        for loses_votes in [false, false, false, true] {
+            world.agreed().await;
+            for id in ALL {
+                world.power_cut(id).await;
+            }
+            for id in ALL {
+                if loses_votes {
+                    world.disk(id).lose_vote();
+                }
+                world.start(id).await;
+            }
+            let elected = world.member(world.leader().await).unwrap().status().term;
+            assert!(elected > term, "term {elected} after {term}");
+            term = elected;
+        }
+    });
+}

@@ -222,6 +222,10 @@ fn erased_messages_leave_snapshots() {
             assert_eq!(snapshot.load(Seq(seq)), Err(LoadError::Deleted));
         }
         assert_eq!(contents(&snapshot), expected(1..=65, &gone), "{kept:?}");
+        assert_eq!(
+            [5, 6, 65].map(|from| snapshot.next_erased(Seq(from))),
+            [Some(Seq(5)), Some(Seq(30)), None]
+        );
         world.upkeep();
         assert_eq!(
             contents(&snapshot),

@@ -101,6 +101,16 @@ impl Uploads {
                 .as_ref()
                 .map(|messages| copy::read(messages, Seq(request.from)))
                 .unwrap_or_default();
+            // Without that message, limits would evict others than on this server until the erase is applied. The receiver
+            // keeps the earlier pieces, and continues from a new snapshot.
+            let erased = upload
+                .messages
+                .as_ref()
+                .and_then(|messages| messages.next_erased(Seq(request.from)));
+            if erased.is_some_and(|seq| piece.next == 0 || seq.0 < piece.next) {
+                self.0.lock().remove(&request.upload);
+                return Err(io::Error::other("a message of the snapshot was erased"));
+            }
             (piece.encode_to_vec().into(), piece.next == 0)
         } else {
             let from = usize::try_from(request.from)

@@ -136,6 +136,13 @@ impl Snapshot {
         self.state
     }
 
+    /// The first message from `from` on that was erased since the snapshot was taken.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn next_erased(&self, from: Seq) -> Option<Seq> {
+        self.erased.read_recursive().range(from..).next().copied()
+    }
+
     /// Reads a message.
     ///
     /// # Errors

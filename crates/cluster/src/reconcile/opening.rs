@@ -52,6 +52,8 @@ pub struct Opening {
     pub is_suspect: bool,
     /// Whether the stream got other servers after the last meta entry that this disk had at the start.
     pub is_reassigned: bool,
+    /// Term and index at which the longest log of the other online servers ends, if the stream has moved.
+    pub longest: Option<(u64, u64)>,
 }
 
 /// A replica as its disk has it.
@@ -135,7 +137,9 @@ impl Opening {
         let is_empty = log.extent() == Extent::default();
         let has_lost_journal = !is_import && log.recall(&mark, is_stored || self.is_suspect);
         // A disk from a backup may have the only voter of a group that has since continued with other servers.
-        if is_rebuilt || (is_stored && self.is_reassigned && mark.members.all().len() <= 1) {
+        let is_behind = log.extent().last.map(|last| (last.term, last.index.0)) < self.longest;
+        let may_lead_alone = mark.members.voters.iter().all(|voters| voters.len() <= 1);
+        if is_rebuilt || (is_stored && may_lead_alone && (self.is_reassigned || is_behind)) {
             log.doubt();
         }
         let forms = self.assigned.is_made_by(self.me) && is_empty && !log.doubts();
@@ -179,6 +183,11 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
         // A stream may move back to a server that removed its replica, whose vote a lagging member still counts.
         is_suspect: (has_moved(&assigned) || may_have_lost(node, &assigned)) && !seeded::has("empty-trusted"),
         is_reassigned: assigned.placed > meta.known_at_start,
+        longest: if is_stored && has_moved(&assigned) {
+            super::recovery::longest_elsewhere(node, &assigned).await
+        } else {
+            None
+        },
         assigned,
     };
     // In this order, a server that has reported having no copy opens none under an earlier assignment.

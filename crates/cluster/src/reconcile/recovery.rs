@@ -238,6 +238,25 @@ async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
     survey
 }
 
+/// The end of the longest log that another assigned server reports.
+pub(super) async fn longest_elsewhere<N: Node>(node: &N, assigned: &Assigned) -> Option<(u64, u64)> {
+    let others = &(&assigned.members & &node.online()) - &[node.me()].into();
+    let replies = ask_all(
+        node,
+        &others,
+        &rpc::Inspect {
+            group: assigned.group,
+            placed: 0,
+        },
+    )
+    .await;
+    let last = |reply| match reply {
+        Some(Holding::Replica(copy)) => copy.last,
+        _ => None,
+    };
+    replies.into_values().filter_map(last).max()
+}
+
 async fn promote<N: Node>(
     node: &N,
     assigned: &Assigned,

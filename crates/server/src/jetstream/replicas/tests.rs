@@ -225,6 +225,7 @@ impl Node {
             servers: ALL.into(),
             is_suspect: false,
             is_reassigned: false,
+            longest: None,
         };
         let network = Arc::new(InMemory(self.net.clone(), self.id));
         self.account().host_at(&opening, network).await.unwrap();

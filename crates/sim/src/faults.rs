@@ -16,6 +16,12 @@ use crate::world::World;
 
 /// Time after which a server that checks its messages has found all damage.
 const FOUND: Duration = ms(5_000);
+/// Time in which the journals fill up during a long absence.
+const JOURNAL_FILLS: Duration = ms(40_000);
+/// Time in which a full one must release the missed entries: that takes up to five checkpoints, 10 s apart.
+const JOURNAL_RELEASES: Duration = ms(60_000);
+/// Files of a full journal. The store aims at two.
+const JOURNAL_FULL: usize = 5;
 
 static ABSENCES: AtomicBool = AtomicBool::new(false);
 
@@ -105,12 +111,36 @@ impl Outages {
     }
 }
 
+/// Keeps a replica down under full load, and checks that the others do not keep all its entries.
+pub(crate) async fn long_absence(world: &World) -> Option<()> {
+    let stream = any(world.streams())?.id;
+    let (absent, _) = any(world.sites(stream))?;
+    world.stop(absent, true);
+    pass(ms(3_000)).await;
+    let missed = world.lead(stream, |site, _| site.group.applied());
+    pass(JOURNAL_FILLS).await;
+    let mut full = world.sites(stream);
+    full.retain(|(id, _)| world.disk(*id).journal_files() >= JOURNAL_FULL);
+    pass(JOURNAL_RELEASES).await;
+    if let Some((id, _)) = full.iter().find(|(_, site)| site.raft_status().purged < missed) {
+        world.checks().hold(Err(format!(
+            "the log of {id} only grows while {absent} is absent"
+        )));
+    }
+    world.start(absent).await;
+    Some(())
+}
+
 /// Lets things fail, and `operator` act, for `time`.
 pub(crate) async fn fail(world: &World, operator: &mut Operator, time: Duration, pace: Pace) {
     let kinds: Vec<Fault> = ALL.into_iter().filter(|_| chance(50)).collect();
     let mut kinds = if kinds.is_empty() { ALL.to_vec() } else { kinds };
     if has_absences() || chance(25) {
         kinds.push(Fault::Leave);
+    }
+    // Damage is skipped unless the other servers are intact, so it needs more draws.
+    if chance(25) {
+        kinds.extend([Fault::Damage; 5]);
     }
     world.checks().note(format_args!("faults: {kinds:?}"));
     let (mut outages, mut left) = (Outages::default(), time);

@@ -11,19 +11,19 @@ use parking_lot::Mutex;
 
 use crate::checks::Checks;
 use crate::clients::{cleaner, create, publisher, subscriber};
-use crate::faults::{fail, move_consumer};
+use crate::faults::{fail, long_absence, move_consumer};
 use crate::healing::{demand, heal, is_settled};
 use crate::logs;
 use crate::operator::{Operator, clean_up, create_stream, rebuild_clusters};
 use crate::pace::Pace;
 use crate::streams::{Kind, Spec};
-use crate::time::{any, chance, ms, pass, spawn};
+use crate::time::{any, chance, ms, spawn};
 use crate::world::World;
 
 /// Things fail for so long.
 const FAULTS: Duration = ms(9_000);
-/// Files that a journal may have, however long a member is absent. The store aims at two.
-const JOURNAL_FILES_MAX: usize = 1000;
+/// Every so many seeds begin with a long absence of one server.
+const LONG_ABSENCE_EVERY: u64 = 128;
 /// Publishers of each stream. Beside a busy operator one is enough, and the run takes half the time.
 const PUBLISHERS: u64 = 3;
 
@@ -80,9 +80,7 @@ pub fn run_at(seed: u64, pace: Pace, keeps_trace: bool) -> Report {
     let _logs = keeps_trace.then(|| logs::capture(&checks));
     let _earlier = take_panic();
     let mut runtime = SimRuntime::with_seed(seed);
-    let run = panic::AssertUnwindSafe(|| {
-        runtime.block_on(everything(Arc::clone(&checks), pace, !seed.is_multiple_of(4)))
-    });
+    let run = panic::AssertUnwindSafe(|| runtime.block_on(everything(Arc::clone(&checks), pace, seed)));
     let ended = panic::catch_unwind(run);
     let panicked = take_panic();
     drop(runtime);
@@ -119,18 +117,26 @@ fn choose_streams(is_operated: bool) -> Vec<Spec> {
     (1..).zip(chosen).map(spec).collect()
 }
 
-async fn everything(checks: Arc<Checks>, pace: Pace, is_operated: bool) {
+async fn everything(checks: Arc<Checks>, pace: Pace, seed: u64) {
+    let is_operated = !seed.is_multiple_of(4);
     let world = World::new(choose_streams(is_operated), &checks);
     let operator = if is_operated {
         Operator::busy(&world)
     } else {
         Operator::calm(&world)
     };
-    live(&world, operator, if is_operated { 1 } else { PUBLISHERS }, pace).await;
+    live(
+        &world,
+        operator,
+        if is_operated { 1 } else { PUBLISHERS },
+        pace,
+        seed,
+    )
+    .await;
     world.end();
 }
 
-async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace) -> Option<()> {
+async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace, seed: u64) -> Option<()> {
     operator.start(world).await;
     demand(world, || is_settled(world)).await?;
     for spec in world.streams().iter().filter(|spec| !spec.is_imported) {
@@ -165,25 +171,12 @@ async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace
     if chance(40) {
         move_consumer(world);
     }
-    spawn(watch_journals(world.clone()));
+    if seed % LONG_ABSENCE_EVERY == LONG_ABSENCE_EVERY / 2 {
+        long_absence(world).await;
+    }
     fail(world, &mut operator, FAULTS, pace).await;
     clean_up(world).await;
     operator.import(world).await;
     spawn(rebuild_clusters(world.clone()));
     heal(world, &is_published).await
-}
-
-async fn watch_journals(world: World) {
-    loop {
-        pass(ms(1_000)).await;
-        if let Some(id) = world
-            .ids()
-            .into_iter()
-            .find(|id| world.disk(*id).journal_files() > JOURNAL_FILES_MAX)
-        {
-            world.checks().hold(Err(format!(
-                "the journal of {id} has more than {JOURNAL_FILES_MAX} files"
-            )));
-        }
-    }
 }

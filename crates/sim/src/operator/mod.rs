@@ -30,6 +30,8 @@ enum Action {
     RemovePeer,
     Evacuate,
     Remove,
+    /// Remove a server that is down, and start it again after its streams have gone on.
+    GiveUp,
     Add,
     Wipe,
     Destroy,
@@ -43,7 +45,7 @@ enum Action {
     WrongVolumes,
 }
 
-const ALL: [Action; 13] = [
+const ALL: [Action; 14] = [
     Action::Move,
     Action::MoveToCluster,
     Action::CancelMove,
@@ -51,6 +53,7 @@ const ALL: [Action; 13] = [
     Action::RemovePeer,
     Action::Evacuate,
     Action::Remove,
+    Action::GiveUp,
     Action::Add,
     Action::Wipe,
     Action::Destroy,
@@ -163,7 +166,11 @@ impl Operator {
             | Action::RemovePeer => _ = requests::change_stream(world, action),
             Action::Evacuate => requests::evacuate(world, id),
             Action::Remove if disks::is_expendable(world, id) => requests::remove(world, id),
-            Action::Remove => {}
+            Action::GiveUp if disks::is_expendable(world, id) => {
+                self.actions.retain(|other| *other != action);
+                give_up(world, id).await;
+            }
+            Action::Remove | Action::GiveUp => {}
             Action::Add => add(world, world.machine(id).cluster).await,
             Action::Wipe => disks::wipe(world, id).await,
             Action::Destroy => _ = disks::destroy(world, id),
@@ -192,6 +199,15 @@ impl Operator {
             }
         }
     }
+}
+
+async fn give_up(world: &World, id: ServerId) {
+    world.stop(id, false);
+    *world.lull().lock() = now()..now() + ms(9_000);
+    pass(ms(2_000)).await;
+    requests::remove(world, id);
+    pass(ms(3_000 + random(5_000))).await;
+    world.start(id).await;
 }
 
 async fn add(world: &World, cluster: &'static str) {

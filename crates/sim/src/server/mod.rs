@@ -121,14 +121,24 @@ impl Server {
     }
 
     fn note_abandoned(&self, request: rpc::Abandon) {
-        if let Some((_, stream, _)) = self.disk.lookup(request.group) {
+        let name = self
+            .meta
+            .assigned(request.group)
+            .map(|assigned| assigned.config.name.clone());
+        if let Some(spec) = self
+            .links
+            .world
+            .streams()
+            .iter()
+            .find(|spec| Some(spec.name()) == name)
+        {
             self.links
                 .world
                 .checks()
                 .copies
                 .lock()
                 .abandoned
-                .extend(request.servers.into_iter().map(|id| (stream, id)));
+                .extend(request.servers.into_iter().map(|id| (spec.id, id)));
         }
     }
 

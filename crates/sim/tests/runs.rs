@@ -17,10 +17,12 @@ fn an_erase_during_a_snapshot_leaves_equal_replicas() {
     assert_eq!(run(785, false).broken, None);
 }
 
-/// A disk is restored from a backup of the time when it had the only voter of a stream that was being scaled up.
+/// A disk is restored from a backup of the time when it had the only voter of a stream that was then scaled up.
 #[test]
 fn a_restored_sole_voter_does_not_lead() {
-    assert_eq!(run(1069, false).broken, None);
+    for seed in [1069, 1787] {
+        assert_eq!(run(seed, false).broken, None, "seed {seed}");
+    }
 }
 
 #[test]

@@ -166,11 +166,9 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
             .origin(group)
             .is_some_and(|origin| is_alone(&origin.members))
     });
-    while is_stored
-        && (was_alone || is_alone(&assigned.members))
-        && !meta.has_caught_up()
-        && meta.uptime() < CATCH_UP_TIMEOUT
-    {
+    // An entry that is not applied again yet may have left the stream on this server alone.
+    let may_be_alone = was_alone || is_alone(&assigned.members) || meta.applied() < meta.known_at_start;
+    while is_stored && may_be_alone && !meta.has_caught_up() && meta.uptime() < CATCH_UP_TIMEOUT {
         pause::<N::Rt>(POLL_INTERVAL).await;
     }
     // This server may have removed the replica before it restarted, because of an entry that it has not applied again.

@@ -266,17 +266,19 @@ impl Upstream {
     }
 }
 
-/// Parses the origin and position in a message's header.
+/// Parses the origin and position in a message's header: `name seq filters destinations subject identity`.
+///
+/// nats-server 2.10 and 2.11 end after the destinations. Earlier versions end after the sequence, and the key is then the name alone.
 pub(crate) fn parse_source_header(text: &[u8]) -> Option<(String, Position)> {
     let text = std::str::from_utf8(text).ok()?;
     let mut parts = text.split(' ');
     let (name, seq) = (parts.next()?, parts.next()?.parse().ok()?);
-    let (filters, destinations, _) = (parts.next()?, parts.next()?, parts.next()?);
-    let identity = parts.next().unwrap_or_default().to_owned();
-    Some((
-        format!("{name} {filters} {destinations}"),
-        Position { seq, identity },
-    ))
+    let key = match parts.next() {
+        Some(filters) => format!("{name} {filters} {}", parts.next()?),
+        None => name.to_owned(),
+    };
+    let identity = parts.nth(1).unwrap_or_default().to_owned();
+    Some((key, Position { seq, identity }))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::counter;
 use super::publish::{Asked, Incoming, Verdict};
 use super::text::{has_field, open_headers, parse_ttl, push_header, remove_where, value};
 use crate::clock::Now;
-use crate::source::{Position, Upstream, parse_source_header};
+use crate::source::{Position, Upstream, consumer_name, parse_source_header};
 
 /// Longest gap that is written as empty records; longer ones are one command.
 const GAP_RECORDS_MAX: u64 = 16;
@@ -54,7 +54,9 @@ impl Stream {
             if upstream.is_mirror {
                 upstream.at.seq = self.overlay.last_seq.0.max(self.store.state().last_seq.0);
             } else if upstream.at.seq == 0
-                && let Some(at) = self.origins.get(&upstream.key)
+                && let Some(at) = (self.origins.get(&upstream.key))
+                    // Headers from before nats-server 2.10 name no filters.
+                    .or_else(|| self.origins.get(&consumer_name(&upstream.config)))
             {
                 upstream.resume(at.clone());
             }

@@ -8,6 +8,7 @@ use natterjack_subject::names::name_hash;
 
 use super::{SECOND, World};
 use crate::Command;
+use crate::archive::Entry;
 use crate::source::Next;
 
 fn origin(change: impl FnOnce(&mut StreamConfig)) -> World {
@@ -117,6 +118,25 @@ fn sources_go_on_where_they_were() {
     follow(&mut world, &mut origin);
     assert_eq!(payloads(&mut world), shown(&[(1, "mine"), (6, "5")]));
     assert_eq!(world.group.info(world.now).sources[0].seq, 5);
+}
+
+#[test]
+fn sources_continue_after_messages_that_older_servers_copied() {
+    for header in ["ORIGIN 3", "ORIGIN 3 > >", "ORIGIN 3 > > s.a"] {
+        let (mut origin, mut world) = (origin(|_| {}), World::new(sourcing));
+        let copied = Entry {
+            name: b"s.a".to_vec(),
+            ts_ns: world.now.wall_ns,
+            seq: 1,
+            headers: format!("NATS/1.0\r\nNats-Stream-Source: {header}\r\n\r\n").into_bytes(),
+            payload: b"3".to_vec(),
+        };
+        world.group.unpack_message(&copied).unwrap();
+        world.settle();
+        let mut world = world.restart(sourcing);
+        follow(&mut world, &mut origin);
+        assert_eq!(payloads(&mut world), shown(&[(1, "3"), (2, "4")]), "{header}");
+    }
 }
 
 #[test]

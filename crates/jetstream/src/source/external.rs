@@ -19,12 +19,19 @@ use crate::stream::value;
 const INACTIVE_NS: i64 = 10_000_000_000;
 /// Ack wait longer than any copy takes, nanoseconds, since messages without acks must not be redelivered.
 const ACK_WAIT_NS: i64 = 22 * 3600 * 1_000_000_000;
-/// API level that mirrors require.
-const MIRROR_LEVEL: &str = "4";
-/// API level that sources require, which checks the stream's identity.
-const SOURCE_LEVEL: &str = "5";
 /// API prefix of an origin in the same account.
 const OWN_API: &str = "$JS.API";
+
+/// The features that a request needs of the origin's server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Level {
+    /// None: the consumer is ephemeral, and has no acks.
+    Any,
+    /// API level 4, nats-server 2.14: the origin adapts the consumer to its retention.
+    Sourcing,
+    /// API level 5, nats-server 2.15: the origin also checks the stream's identity.
+    Identity,
+}
 
 /// A request to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +68,9 @@ pub enum Arrived {
 #[derive(Debug, Clone)]
 pub struct RemoteSource {
     request: Request,
+    level: Level,
+    /// The requested consumer; `None` if it was configured.
+    config: Option<Box<ConsumerConfig>>,
     deliver_subject: String,
     source: StreamSource,
     is_mirror: bool,
@@ -89,12 +99,12 @@ fn api(external: Option<&External>) -> &str {
 }
 
 /// Headers of the request, with the required API level and the origin's identity.
-fn heading(is_mirror: bool, identity: &str) -> Vec<u8> {
-    let (level, name) = (headers::REQUIRED_API_LEVEL, headers::STREAM_IDENTITY);
-    let lines = if is_mirror {
-        format!("NATS/1.0\r\n{level}: {MIRROR_LEVEL}\r\n\r\n")
-    } else {
-        format!("NATS/1.0\r\n{level}: {SOURCE_LEVEL}\r\n{name}: {identity}\r\n\r\n")
+fn heading(level: Level, identity: &str) -> Vec<u8> {
+    let (required, name) = (headers::REQUIRED_API_LEVEL, headers::STREAM_IDENTITY);
+    let lines = match level {
+        Level::Any => String::new(),
+        Level::Sourcing => format!("NATS/1.0\r\n{required}: 4\r\n\r\n"),
+        Level::Identity => format!("NATS/1.0\r\n{required}: 5\r\n{name}: {identity}\r\n\r\n"),
     };
     lines.into_bytes()
 }
@@ -120,37 +130,33 @@ impl RemoteSource {
     pub fn new(ask: &Ask, copier: Copier<'_>, random: &mut dyn FnMut() -> u64) -> Self {
         let (source, is_mirror) = (&ask.source, ask.is_mirror);
         let external = source.external.as_ref();
-        let (subject, deliver_subject, body) = if let Some(given) = &source.consumer {
+        let level = match (is_mirror, &source.consumer) {
+            (true, Some(_)) => Level::Any,
+            (true, None) => Level::Sourcing,
+            (false, _) => Level::Identity,
+        };
+        let (mut request, deliver_subject, config) = if let Some(given) = &source.consumer {
             let call = format!("CONSUMER.RESET.{}.{}", source.name, given.name);
-            let body = match ask.start {
-                Start::Seq(seq) if ask.resumes => json::to_vec(&Reset { seq }),
-                _ => Vec::new(),
+            let request = Request {
+                subject: under(api(external), &call),
+                headers: Vec::new(),
+                body: match ask.start {
+                    Start::Seq(seq) if ask.resumes => json::to_vec(&Reset { seq }),
+                    _ => Vec::new(),
+                },
             };
-            (call, given.deliver_subject.clone(), body)
+            (request, given.deliver_subject.clone(), None)
         } else {
             let deliver = deliver_subject(external, is_mirror, random);
             let config = wanted(ask, copier, &deliver);
-            let call = create_call(&source.name, &config);
-            let request = CreateRequest {
-                stream_name: source.name.clone(),
-                config,
-                ..CreateRequest::default()
-            };
-            (call, deliver, json::to_vec(&request))
+            (creation(source, &config), deliver, Some(Box::new(config)))
         };
-        let is_given = source.consumer.is_some();
-        let name = (!is_given).then(|| copier.consumer_name(source, is_mirror));
-        let headers = if is_given && is_mirror {
-            Vec::new()
-        } else {
-            heading(is_mirror, &ask.identity)
-        };
+        request.headers = heading(level, &ask.identity);
+        let name = config.as_ref().map(|config| config.name.clone());
         Self {
-            request: Request {
-                subject: under(api(external), &subject),
-                headers,
-                body,
-            },
+            request,
+            level,
+            config,
             deliver_subject,
             source: source.clone(),
             is_mirror,
@@ -197,6 +203,34 @@ impl RemoteSource {
     #[must_use]
     pub const fn acks(&self) -> bool {
         self.acks
+    }
+
+    /// Rewrites the request for an older server, if that is why `answer` refuses it. Returns whether to send it again.
+    #[doc(hidden)]
+    pub fn fall_back(&mut self, answer: &[u8], random: &mut dyn FnMut() -> u64) -> bool {
+        let refusal = json::from_slice::<Refusal>(answer).ok();
+        let too_new = [
+            errors::REQUIRED_API_LEVEL.err_code,
+            errors::invalid_json("").err_code,
+        ];
+        let error = refusal.and_then(|refusal| refusal.error).map(ApiError::from);
+        if !error.is_some_and(|error| too_new.contains(&error.err_code)) {
+            return false;
+        }
+        match (self.level, &mut self.config) {
+            (Level::Identity, _) => self.level = Level::Sourcing,
+            (Level::Sourcing, Some(config)) => {
+                self.level = Level::Any;
+                config.sourcing = false;
+                // Such a server would refuse the name while the previous consumer exists.
+                config.name.push('_');
+                random_name(8, random, &mut config.name);
+                self.request = creation(&self.source, config);
+            }
+            _ => return false,
+        }
+        self.request.headers = heading(self.level, "");
+        true
     }
 
     /// Takes the origin's answer to the request.
@@ -311,13 +345,22 @@ fn wanted(ask: &Ask, copier: Copier<'_>, deliver_subject: &str) -> ConsumerConfi
     config
 }
 
-/// API call that creates the consumer. A single filter is part of the subject, where permissions can check it.
-fn create_call(stream: &str, config: &ConsumerConfig) -> String {
-    let (name, filter) = (&config.name, &config.filter_subject);
-    if filter.is_empty() {
+/// Request that creates the consumer. A single filter is part of the subject, where permissions can check it.
+fn creation(source: &StreamSource, config: &ConsumerConfig) -> Request {
+    let (stream, name, filter) = (&source.name, &config.name, &config.filter_subject);
+    let call = if filter.is_empty() {
         format!("CONSUMER.CREATE.{stream}")
     } else {
         format!("CONSUMER.CREATE.{stream}.{name}.{filter}")
+    };
+    Request {
+        subject: under(api(source.external.as_ref()), &call),
+        headers: Vec::new(),
+        body: json::to_vec(&CreateRequest {
+            stream_name: stream.clone(),
+            config: config.clone(),
+            ..CreateRequest::default()
+        }),
     }
 }
 
@@ -413,6 +456,40 @@ mod tests {
         let gone = removal(&elsewhere(), false, COPIER).unwrap();
         let name = COPIER.consumer_name(&elsewhere(), false);
         assert_eq!(gone.subject, format!("EXT.API.CONSUMER.DELETE.ORIGIN.{name}"));
+    }
+
+    #[test]
+    fn requests_fall_back_until_an_older_server_knows_them() {
+        let refusal =
+            |code: u16| format!(r#"{{"error":{{"code":400,"err_code":{code},"description":"x"}}}}"#);
+        for (is_mirror, code) in [(false, 10185), (true, 10185), (false, 10025), (true, 10025)] {
+            let filtered = StreamSource {
+                filter_subject: "o.1".into(),
+                ..elsewhere()
+            };
+            let name = COPIER.consumer_name(&filtered, is_mirror);
+            let mut source = RemoteSource::new(&ask(is_mirror, filtered), COPIER, &mut || 7);
+            let fall_back =
+                |source: &mut RemoteSource, code| source.fall_back(refusal(code).as_bytes(), &mut || 7);
+            assert!(!fall_back(&mut source, 10059));
+            assert!(is_mirror || fall_back(&mut source, code));
+            let request = source.request();
+            assert_eq!(
+                text(&request.headers),
+                "NATS/1.0\r\nNats-Required-Api-Level: 4\r\n\r\n"
+            );
+            assert!(text(&request.body).contains("sourcing"));
+
+            assert!(fall_back(&mut source, code));
+            let request = source.request();
+            assert!(request.headers.is_empty() && !text(&request.body).contains("sourcing"));
+            assert!(
+                request
+                    .subject
+                    .starts_with(&format!("EXT.API.CONSUMER.CREATE.ORIGIN.{name}_"))
+            );
+            assert!(!source.is_renamed(COPIER) && !fall_back(&mut source, code));
+        }
     }
 
     #[test]

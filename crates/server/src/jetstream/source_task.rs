@@ -79,6 +79,13 @@ struct Intake {
     of_answers: bool,
 }
 
+impl Intake {
+    fn subscription(mailbox: &Arc<Mailbox<OriginQueue>>, subject: &str, of_answers: bool) -> Arc<Sub> {
+        let mailbox = Arc::clone(mailbox);
+        Sub::service(subject.as_bytes(), Arc::new(Self { mailbox, of_answers }))
+    }
+}
+
 impl Service for Intake {
     fn takes_deliveries(&self) -> bool {
         true
@@ -202,46 +209,63 @@ impl SourceTask<'_> {
     /// Requests the messages of `ask` and stores deliveries until they end; `None` when the copying stream has ended.
     pub(super) async fn run(&self, ask: &Ask) -> Option<()> {
         let config = self.stream.config();
-        let source = RemoteSource::new(ask, self.account.copier(&config), &mut rand::random);
+        let mut source = RemoteSource::new(ask, self.account.copier(&config), &mut rand::random);
         let mailbox = Arc::new(Mailbox::new(DELIVERED_BYTES_MAX));
-        let intake = |subject: &str, of_answers: bool| {
-            let intake = Intake {
-                mailbox: Arc::clone(&mailbox),
-                of_answers,
-            };
-            Sub::service(subject.as_bytes(), Arc::new(intake))
-        };
-        let reply = reply_subject();
-        let home = api_account(self.account, self.is_abroad);
-        let (deliveries, answers) = (intake(source.deliver_subject(), false), intake(&reply, true));
+        let deliveries = Intake::subscription(&mailbox, source.deliver_subject(), false);
         self.account.account.subscribe(&deliveries);
-        home.subscribe(&answers);
-        let done = self.cross(source, &mailbox, &reply).await;
+        let mut early = Vec::new();
+        let answered = loop {
+            let answered = self.request(&source, &mailbox, &mut early).await;
+            let answer = answered.as_ref().and_then(|queue| queue.answer.as_ref());
+            if !answer.is_some_and(|answer| source.fall_back(answer.parts().1, &mut rand::random)) {
+                break answered;
+            }
+            // Further servers of the origin's cluster may have refused the same request.
+            collect(&mailbox);
+        };
+        let done = self.cross(source, &mailbox, answered, early).await;
         self.account.account.unsubscribe(&deliveries);
-        home.unsubscribe(&answers);
         mailbox.close();
         done
+    }
+
+    /// Sends the request of `source`, and waits for its answer. Deliveries before that go to `early`.
+    async fn request(
+        &self,
+        source: &RemoteSource,
+        mailbox: &Arc<Mailbox<OriginQueue>>,
+        early: &mut Vec<Delivered>,
+    ) -> Option<OriginQueue> {
+        let (reply, home) = (reply_subject(), api_account(self.account, self.is_abroad));
+        let answers = Intake::subscription(mailbox, &reply, true);
+        home.subscribe(&answers);
+        let call = ApiCall {
+            request: source.request().clone(),
+            is_abroad: self.is_abroad,
+        };
+        let wait = if call.send(self.account, &reply) {
+            STALE
+        } else {
+            UNHEARD
+        };
+        let answered = answered(mailbox, wait, early).await;
+        home.unsubscribe(&answers);
+        answered
     }
 
     async fn cross(
         &self,
         mut source: RemoteSource,
         mailbox: &Mailbox<OriginQueue>,
-        reply: &str,
+        answered: Option<OriginQueue>,
+        mut early: Vec<Delivered>,
     ) -> Option<()> {
         let mut wire = self.account.wire();
-        let call = ApiCall {
-            request: source.request().clone(),
-            is_abroad: self.is_abroad,
-        };
-        let heard = call.send(self.account, reply);
-        let wait = if heard { STALE } else { UNHEARD };
-        let mut early = Vec::new();
         let Some(OriginQueue {
             answer: Some(answer),
             mut delivered,
             before,
-        }) = answered(mailbox, wait, &mut early).await
+        }) = answered
         else {
             let key = self.is_abroad.then(|| self.key.to_owned());
             let unheard = move |task: &mut StreamTask| {

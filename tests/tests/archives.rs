@@ -168,3 +168,35 @@ fn archives_move_to_nats_server_and_back() -> Outcome {
         Ok(())
     })
 }
+
+/// The files are snapshots that these versions of nats-server took of a stream with the messages "0" to "9". The first, fifth and
+/// last were deleted; `worker` then fetched four, and acknowledged all but the third.
+#[test]
+fn backups_of_nats_server_before_2_15_are_restored() -> Outcome {
+    run_within(LIMIT, async {
+        for backup in [
+            &include_bytes!("../backups/2.10.26.tar.s2")[..],
+            include_bytes!("../backups/2.14.6.tar.s2"),
+        ] {
+            let server = launch(None, IN_THE_CLEAR).await?;
+            let client = server.client().await?;
+            let request = json!({"config": {"name": "S"}, "state": {}});
+            let cut = restore(&client, &request, &backup[..backup.len() - 9]).await?;
+            assert_eq!(cut["error"]["err_code"], 10062, "{cut}");
+
+            let done = restore(&client, &request, backup).await?;
+            let state = ["messages", "first_seq", "last_seq"].map(|name| done["state"][name].as_u64());
+            assert_eq!(state, [7, 2, 10].map(Some), "{done}");
+            let stream = server.jetstream().await?.get_stream("S").await?;
+            assert_eq!(stream.get_raw_message(9).await?.payload, "8");
+            let worker = stream.consumer_info("worker").await?;
+            let position = (
+                worker.ack_floor.stream_sequence,
+                worker.num_ack_pending,
+                worker.num_pending,
+            );
+            assert_eq!(position, (3, 1, 3));
+        }
+        Ok(())
+    })
+}

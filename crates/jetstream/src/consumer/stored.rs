@@ -204,20 +204,37 @@ fn decode_state(json: &Json<'_>) -> Option<State> {
     Some(state)
 }
 
+/// A consumer as an archive has it.
+fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
+    let mut out = Vec::new();
+    let mut object = ObjectWriter::new(&mut out);
+    object.raw("config", &json::to_vec(config));
+    object.raw("state", &encode_state(state, config, now));
+    object.end();
+    out
+}
+
+impl ConsumerMeta {
+    /// The archive entry of this consumer with `state`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archived(&self, state: &ConsumerState, now: Now) -> Vec<u8> {
+        encode(&from_file(state, &self.config), &self.config, now)
+    }
+}
+
 impl Consumers {
     /// Consumers for an archive, by name.
     #[must_use]
     pub fn stored(&self, now: Now) -> Vec<(String, Vec<u8>)> {
         let consumers = self.ids().filter_map(|id| self.get(id));
-        let encode = |consumer: &super::Consumer| {
-            let mut out = Vec::new();
-            let mut object = ObjectWriter::new(&mut out);
-            object.raw("config", &json::to_vec(&consumer.config));
-            object.raw("state", &encode_state(&consumer.state, &consumer.config, now));
-            object.end();
-            (consumer.name.clone(), out)
+        let entry = |consumer: &super::Consumer| {
+            (
+                consumer.name.clone(),
+                encode(&consumer.state, &consumer.config, now),
+            )
         };
-        consumers.map(encode).collect()
+        consumers.map(entry).collect()
     }
 
     /// A consumer out of an archive; `last` is the last sequence of its stream.

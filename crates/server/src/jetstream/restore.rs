@@ -17,6 +17,7 @@ use super::account::JsAccount;
 use super::stream::Stream;
 use crate::clock;
 use crate::mailbox::{Mailbox, Pile};
+use crate::moving::backup;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
@@ -134,7 +135,7 @@ pub(super) fn remove_strays(folder: &Path) {
     let is_stray = |name: &std::ffi::OsStr| name.to_str().is_some_and(|name| name.starts_with(STAGED));
     for entry in entries.filter(|entry| is_stray(&entry.file_name())) {
         // If this fails, the file only takes space.
-        let _left = std::fs::remove_file(entry.path());
+        let _left = std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path()));
     }
 }
 
@@ -166,7 +167,11 @@ pub(super) trait Filled: Sync {
 
 /// Fills a new stream from the archive in `path`.
 pub(super) async fn fill(stream: &impl Filled, path: PathBuf) -> Result<(), ApiError> {
-    let file = File::open(path).map_err(errors::stream_restore)?;
+    let opened = tokio::task::spawn_blocking(move || {
+        backup::convert(&path).map_err(errors::stream_restore)?;
+        File::open(path).map_err(errors::stream_restore)
+    });
+    let file = opened.await.map_err(errors::stream_restore)??;
     let mut unpacker = Unpacker::new(BufReader::new(file));
     let mut state = StreamState::default();
     let mut consumers = Vec::new();

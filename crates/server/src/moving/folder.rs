@@ -122,16 +122,16 @@ pub(super) fn streams(root: &Path, options: &Options) -> Vec<Found> {
     found
 }
 
-/// Consumers of the stream in `folder`, and by name the faults of those that cannot be read.
+/// Consumers of `stream` in `folder`, and by name the faults of those that cannot be read.
 pub(super) fn consumers(
     folder: &Path,
+    stream: &str,
     keys: &Keys,
 ) -> (Vec<(ConsumerMeta, ConsumerState)>, BTreeMap<String, String>) {
-    let stream = name(folder);
     let (mut consumers, mut damage) = (Vec::new(), BTreeMap::new());
     for folder in folders(&folder.join("obs")) {
         let consumer = name(&folder);
-        let sums = Sums::of_consumer(&stream, &consumer);
+        let sums = Sums::of_consumer(stream, &consumer);
         let meta = checked(&folder, &sums, keys, &format!("{stream}.{consumer}"));
         let (meta, key) = match meta.and_then(|(file, key)| Ok((ConsumerMeta::read(&file)?, key))) {
             Ok(read) => read,

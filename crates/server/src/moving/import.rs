@@ -154,9 +154,9 @@ fn read(
     let refused = |_| "it was refused".to_owned();
     let mut hand_over = |entries| parts.blocking_send(Part::Messages(entries)).map_err(refused);
     let mut read = messages::read(folder, &config.name, keys, &mut hand_over)?;
-    let (mut consumers, mut damage) = folder::consumers(folder, keys);
+    let (mut consumers, mut damage) = folder::consumers(folder, &config.name, keys);
     for other in others {
-        let (more, more_damage) = folder::consumers(&other.folder, keys);
+        let (more, more_damage) = folder::consumers(&other.folder, &config.name, keys);
         consumers.extend(more);
         damage.extend(more_damage);
     }

@@ -1,6 +1,7 @@
 //! The commands that move streams between nats-server's store folder and ours, while neither is in use: their command line, and
 //! the JetStream that runs for them, without a port and with all streams at rest.
 
+pub(crate) mod backup;
 mod copies;
 mod export;
 mod folder;

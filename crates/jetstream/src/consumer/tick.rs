@@ -58,6 +58,7 @@ impl Consumer {
 
     /// Queues messages whose ack wait is over, ascending.
     fn find_due(&mut self, now: Now, fx: &mut dyn Effects) {
+        self.count_ack_waits_as_activity(now.mono_ns);
         let mut due: Vec<u64> = Vec::new();
         let mut next = u64::MAX;
         for pending in self.state.pending.iter() {
@@ -94,18 +95,32 @@ impl Consumer {
         if threshold == 0 {
             return None;
         }
-        let mut at = self.idle_since?.saturating_add(threshold);
-        // Pending messages within their ack wait keep a pull consumer active.
-        if !self.is_push() && !self.state.pending.is_empty() && self.next_due != u64::MAX {
-            at = at.max(self.next_due);
+        Some(self.idle_since?.saturating_add(threshold))
+    }
+
+    /// A worker may be busy with a message until its ack wait ends, so a pull consumer is not idle before that. Counts the
+    /// waits that end by `up_to`, except of messages that are queued for redelivery and so have no worker.
+    fn count_ack_waits_as_activity(&mut self, up_to: u64) {
+        if self.is_push() || self.config.inactive_threshold.as_u64() == 0 {
+            return;
         }
-        Some(at)
+        let in_work = self
+            .state
+            .pending
+            .iter()
+            .filter(|p| !self.redeliver_set.contains(&p.sseq));
+        let last_due = in_work.map(|p| p.due_ns).filter(|due| *due <= up_to).max();
+        self.idle_since = self.idle_since.map(|since| since.max(last_due.unwrap_or(0)));
     }
 
     /// Whether the consumer is past its inactive threshold. A waiting request keeps it active as long as its client is
     /// connected.
     fn is_abandoned(&mut self, now: Now, fx: &dyn Effects) -> bool {
-        if self.abandoned_at().is_none_or(|at| at > now.mono_ns) {
+        let is_over = |consumer: &Self| consumer.abandoned_at().is_some_and(|at| at <= now.mono_ns);
+        if is_over(self) {
+            self.count_ack_waits_as_activity(u64::MAX - 1);
+        }
+        if !is_over(self) {
             return false;
         }
         self.drop_deaf(now, fx);

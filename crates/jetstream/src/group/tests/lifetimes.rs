@@ -66,6 +66,23 @@ fn a_pull_whose_client_left_keeps_no_consumer_alive() {
 }
 
 #[test]
+fn an_unacknowledged_message_delays_inactivity_by_one_ack_wait() {
+    for (ack_wait, threshold) in [(5, 2), (2, 5), (3, 3)] {
+        let mut world = World::new(|_| {});
+        let id = world.consumer("c", |c| {
+            c.ack_wait = Nanos::from_secs(ack_wait);
+            c.inactive_threshold = Nanos::from_secs(threshold);
+        });
+        world.publish("s.a", "job");
+        assert_eq!(world.pull(id, "1"), ["job"]);
+        (1..2 * (ack_wait + threshold)).for_each(|_| world.pass(SECOND / 2));
+        assert_eq!(world.group.consumers().len(), 1, "{ack_wait} {threshold}");
+        world.pass(SECOND);
+        assert_eq!(world.group.consumers().len(), 0, "{ack_wait} {threshold}");
+    }
+}
+
+#[test]
 fn samples_count_from_the_delivery() {
     let mut world = World::new(|_| {});
     let id = world.consumer("c", |c| c.sample_freq = "100%".into());

@@ -588,7 +588,11 @@ pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
 
 /// Splits what [`pass_on`] has packed: the reply, and the subject that the receiver sees.
 fn unpacked(reply: &[u8]) -> Option<(&[u8], &[u8])> {
-    let at = reply.starts_with(ACK).then(|| memchr::memchr(b'@', reply))??;
+    // Names may contain `@`. The ninth token of an ack subject comes after them in both of its forms.
+    let numbers = reply
+        .starts_with(ACK)
+        .then(|| memchr::memchr_iter(b'.', reply).nth(7))??;
+    let at = numbers + memchr::memchr(b'@', &reply[numbers..])?;
     Some((&reply[..at], &reply[at + 1..]))
 }
 
@@ -604,5 +608,20 @@ mod tests {
         );
         assert_eq!(unpacked(b"$JS.ACK.S.c.1.1.1.9.0"), None);
         assert_eq!(unpacked(b"_INBOX.a@b"), None);
+    }
+
+    #[test]
+    fn names_and_subjects_may_contain_the_separator() {
+        for ack in [
+            "$JS.ACK.S@1.ann@org.1.1.1.9.0",
+            "$JS.ACK.d@1.hash.S@1.ann@org.1.1.1.9.0",
+        ] {
+            let packed = format!("{ack}@mail.bob@org");
+            assert_eq!(
+                unpacked(packed.as_bytes()),
+                Some((ack.as_bytes(), &b"mail.bob@org"[..]))
+            );
+            assert_eq!(unpacked(ack.as_bytes()), None);
+        }
     }
 }

@@ -95,8 +95,11 @@ fn it_cannot_pass_off_one_api_request_as_another() -> Outcome {
         admin.request("$JS.API.STREAM.CREATE.S", config.into()).await?;
         client.subscribe("answer", None).await;
         assert!(client.answers().await);
-        leaf.publish("$JS.hub.API.INFO", Some("$JS.ACK.x@$JS.API.STREAM.DELETE.S"))
-            .await;
+        leaf.publish(
+            "$JS.hub.API.INFO",
+            Some("$JS.ACK.S.c.1.1.1.1.0@$JS.API.STREAM.DELETE.S"),
+        )
+        .await;
         leaf.publish("$JS.hub.API.INFO", Some("answer")).await;
         client.until("answer").await?;
         let info = admin.request("$JS.API.STREAM.INFO.S", "".into()).await?;

@@ -117,10 +117,10 @@ fn after_removal(members: &Members, removed: &BTreeSet<ServerId>) -> BTreeSet<Se
 }
 
 /// Whether a group may need a rescue. Most of its voters being online is not enough: one that has lost its disk does not vote
-/// until it has asked all others.
+/// until it has asked all others. It also remembers its last leader, so that server must still say that it `leads`.
 #[must_use]
-pub fn needs_rescue(status: &Status, online: &BTreeSet<ServerId>) -> bool {
-    let has_leader = status.leader.is_some_and(|leader| online.contains(&leader));
+pub fn needs_rescue(status: &Status, online: &BTreeSet<ServerId>, leads: impl Fn(ServerId) -> bool) -> bool {
+    let has_leader = status.leads || status.leader.is_some_and(leads);
     !in_rescue(&status.members, online).is_empty() || (!has_leader && status.doubts)
 }
 
@@ -176,12 +176,17 @@ mod tests {
             members: Members::voting([1, 2, 3]),
             ..Status::default()
         };
-        assert!(needs_rescue(&led_by(2, true), &[1, 3].into()));
+        let (online, nobody, first) = ([1, 3].into(), |_| false, |id| id == 1);
+        assert!(needs_rescue(&led_by(2, true), &online, nobody));
         assert!(
-            !needs_rescue(&led_by(2, false), &[1, 3].into()),
+            !needs_rescue(&led_by(2, false), &online, nobody),
             "an ordinary election"
         );
-        assert!(!needs_rescue(&led_by(1, true), &[1, 3].into()));
-        assert!(needs_rescue(&led_by(1, false), &[1].into()));
+        assert!(!needs_rescue(&led_by(1, true), &online, first));
+        assert!(
+            needs_rescue(&led_by(1, true), &online, nobody),
+            "the last leader has restarted"
+        );
+        assert!(needs_rescue(&led_by(1, false), &[1].into(), first));
     }
 }

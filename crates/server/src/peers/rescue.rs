@@ -49,9 +49,10 @@ impl Peers {
     pub(crate) fn has_stranded(&self) -> bool {
         let there = self.there();
         let seats = self.seats();
-        seats
-            .iter()
-            .any(|seat| quorum::needs_rescue(&seat.member.status(), &there))
+        seats.iter().any(|seat| {
+            let leads = |id| self.claims_lead(id, seat.group);
+            quorum::needs_rescue(&seat.member.status(), &there, leads)
+        })
     }
 
     /// Servers that groups here may wait for, and that have been silent for a while.

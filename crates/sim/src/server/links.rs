@@ -156,10 +156,9 @@ impl Links {
             .into_iter()
             .filter(|id| self.is_online(*id))
             .collect();
-        self.seats
-            .lock()
-            .values()
-            .any(|seat| quorum::needs_rescue(&seat.member.status(), &online))
+        self.seats.lock().iter().any(|(group, seat)| {
+            quorum::needs_rescue(&seat.member.status(), &online, |id| self.claims_lead(id, *group))
+        })
     }
 
     fn with_losses<T>(&self, read: impl FnOnce(Losses<'_>) -> T) -> Option<T> {

@@ -45,9 +45,23 @@ pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), S
             .inspect_err(|_| node.notify(Notice::RepairFailed(group)))?,
         Job::Recover => recovery::recover(node, group, &replica).await?,
         Job::Run(Task::Configure(assigned)) if !confirm(node, &assigned).await => {}
-        Job::Run(task) => node.run_task(group, replica, task).await?,
+        Job::Run(Task::Compare) => node.run_task(group, replica, Task::Compare).await?,
+        Job::Run(task) => commit_task(node, group, replica, task).await?,
     }
     Ok(())
+}
+
+/// Runs a task that commits entries. No other job runs meanwhile, so a lost quorum has to be recovered from here.
+async fn commit_task<N: Node>(node: &N, group: u64, replica: N::Replica, task: Task) -> Result<(), String> {
+    let mut task = node.run_task(group, replica, task);
+    loop {
+        if let Some(outcome) = within::<N::Rt, _>(CHANGE_TIMEOUT, &mut task).await {
+            return outcome;
+        }
+        if let Some(replica) = node.replica(group) {
+            recovery::recover(node, group, &replica).await?;
+        }
+    }
 }
 
 pub(super) async fn set_aside<N: Node>(node: &N, group: u64, replica: &N::Replica) {

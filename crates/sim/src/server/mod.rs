@@ -23,6 +23,7 @@ use natterjack_cluster::{
 };
 use natterjack_jetstream::Command;
 use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP};
+use natterjack_jetstream::stream::config::same;
 use natterjack_jsapi::GoTime;
 use natterjack_raft::member::{JournalLog, ServerId};
 use natterjack_store::GroupId;
@@ -325,7 +326,13 @@ impl Node for Server {
             };
             let command = Command::Config(Box::new(assigned.config.clone()));
             replica.with(|site, _| site.term().map(|_| site.group.propose(command, None)));
+            // As in the server, the task lasts until the entry is committed or the leadership ends.
+            let term = replica.with(|site, _| site.term());
+            let is_open = || term.is_some() && replica.with(|site, _| site.term()) == term;
             pass(ms(250)).await;
+            while is_open() && !same(&replica.config(), &assigned.config) {
+                pass(ms(250)).await;
+            }
             Ok(())
         })
     }

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use natterjack_cluster::meta::MetaState;
 use natterjack_cluster::reconcile::{Opening, cleanup};
 use natterjack_cluster::runtime::TokioRuntime;
-use natterjack_cluster::{Disposal, Node, Notice, Peer, Service, Settings, Task};
+use natterjack_cluster::{Disposal, LocalReplica as _, Node, Notice, Peer, Service, Settings, Task};
 use natterjack_config::cluster::RouteUrl;
 use natterjack_jetstream::meta::Assignment;
 use natterjack_jsapi::GoTime;
@@ -207,12 +207,15 @@ impl Node for MetaGroup {
         Box::pin(async move {
             match task {
                 Task::Configure(assigned) => {
-                    let account = Arc::clone(&replica.account);
+                    let (account, term) = (Arc::clone(&replica.account), replica.raft_status().term);
                     if let Err(error) = account
                         .configure(&replica.stream, assigned.config.clone(), false)
                         .await
                     {
-                        self.held.refuse(group, assigned.version);
+                        // After a change of leader the same configuration is worth another try.
+                        if replica.is_leader() && replica.raft_status().term == term {
+                            self.held.refuse(group, assigned.version);
+                        }
                         return Err(error.description.into_owned());
                     }
                 }

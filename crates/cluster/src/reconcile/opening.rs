@@ -12,8 +12,8 @@ use std::time::Duration;
 use natterjack_jetstream::consumer::Names;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::{Now, StreamGroup};
-use natterjack_raft::member::{Extent, JournalLog, LogStorage as _, Mark, Members, ServerId};
-use natterjack_store::{GroupId, MemberLog, MsgStore, Store, StreamOptions, seeded};
+use natterjack_raft::member::{Body, Extent, JournalLog, LogStorage as _, Mark, Members, Position, ServerId};
+use natterjack_store::{GroupId, LogIndex, MemberLog, MsgStore, Store, StreamOptions, seeded};
 
 use crate::Node;
 use crate::assignment::{has_moved, servers_of};
@@ -24,6 +24,8 @@ use crate::runtime::pause;
 /// may have continued elsewhere.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Entries that are read from the log at once, bytes.
+const READ_BYTES: usize = 1 << 20;
 
 /// The data that a replica is opened from, with its number in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,8 +140,8 @@ impl Opening {
         let has_lost_journal = !is_import && log.recall(&mark, is_stored || self.is_suspect);
         // A disk from a backup may have the only voter of a group that has since continued with other servers.
         let is_behind = log.extent().last.map(|last| (last.term, last.index.0)) < self.longest;
-        let may_lead_alone = mark.members.voters.iter().all(|voters| voters.len() <= 1);
-        if is_rebuilt || (is_stored && may_lead_alone && (self.is_reassigned || is_behind)) {
+        let may_be_outdated = is_stored && (self.is_reassigned || is_behind);
+        if is_rebuilt || (may_be_outdated && may_lead_alone(&log, &mark)?) {
             log.doubt();
         }
         let forms = self.assigned.is_made_by(self.me) && is_empty && !log.doubts();
@@ -155,6 +157,24 @@ impl Opening {
             log,
         })
     }
+}
+
+/// Whether the group has one voter at the checkpoint, or at the end of the log, where raft takes its members from.
+fn may_lead_alone(log: &JournalLog, mark: &Mark) -> io::Result<bool> {
+    let is_alone = |members: &Members| members.voters.iter().all(|voters| voters.len() <= 1);
+    let (extent, mut is_alone_at_end) = (log.extent(), false);
+    let after = |at: Option<Position>| at.map_or(LogIndex(1), |at| at.index.next());
+    let (mut from, end) = (after(mark.at).max(after(extent.purged)), after(extent.last));
+    while from < end {
+        let records = log.read(from..end, READ_BYTES)?;
+        from = records.last().map_or(end, |last| last.at.index.next());
+        for record in records {
+            if let Body::Members(members) = record.body {
+                is_alone_at_end = is_alone(&members);
+            }
+        }
+    }
+    Ok(is_alone_at_end || is_alone(&mark.members))
 }
 
 pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(), String> {

@@ -250,7 +250,12 @@ where
         else {
             return Poll::Pending;
         };
-        let mut answer = self.connection.append(body, way).boxed();
+        let mut answer = if request.entries.is_empty() && self.connection.is_purged(request.prev_log_id) {
+            // After a success openraft would ask for the same entries for ever.
+            std::future::ready(Err(io::Error::other("the next entries are purged"))).boxed()
+        } else {
+            self.connection.append(body, way).boxed()
+        };
         // Requests go out when they are first polled, and must do so in order.
         let first = tokio::task::unconstrained(&mut answer).poll_unpin(context);
         let answer = match first {
@@ -368,6 +373,7 @@ mod tests {
                 replies: Arc::new(Mutex::new(replies)),
             },
             everywhere: Arc::default(),
+            purged: Arc::default(),
             thrift: Arc::clone(thrift),
             reporter: Arc::new(Reporter::new(1, None, mark, Box::new(drop))),
             voting: SharedVoting::new::<TokioRuntime>(1, None),
@@ -416,6 +422,17 @@ mod tests {
         // With nothing to go with, they go alone.
         played.requests.try_send(request(3, 3, 1)).unwrap();
         assert_eq!(played.heard.recv().await, Some((3, Way::Quick)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_fails_once_its_next_entries_are_purged() {
+        let ((heard_by, mut heard), (_replies, given)) = (channel(8), channel(8));
+        let mut network = network(heard_by, given, &Arc::default());
+        network.purged = Arc::new(9.into());
+        let connection = RaftNetworkFactory::<Member>::new_client(&mut network, 2, &()).await;
+        let appends = Appends::new(connection, stream::iter([request(3, 3, 1)]));
+        let (answer, rest) = appends.answer().await.unwrap();
+        assert!(answer.is_err() && rest.is_none() && heard.try_recv().is_err());
     }
 
     #[tokio::test(start_paused = true)]

@@ -158,8 +158,10 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let machine = Machine::new(Arc::clone(&reporter), mark);
         let has_restarted = reporter.vote().is_some();
         let voting = SharedVoting::new::<Rt>(me, reporter.vote());
+        let purged = Arc::default();
         let log = RaftLog {
             me,
+            purged: Arc::clone(&purged),
             voting: Arc::clone(&voting),
             storage: Arc::clone(&storage),
             reporter: Arc::clone(&reporter),
@@ -177,6 +179,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             transport,
             voting: Arc::clone(&voting),
             conflicts: BTreeMap::new(),
+            purged,
             everywhere: Arc::clone(&everywhere),
             thrift: Arc::clone(&thrift),
             reporter: Arc::clone(&reporter),
@@ -327,7 +330,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         match act {
             Act::Beat => {
                 self.look_everywhere();
-                send(self.raft.trigger().heartbeat());
+                send(&self.raft, self.raft.trigger().heartbeat());
             }
             Act::Elect { .. } if !self.doubt.permits(self.doubt.storage.extent().last) => {}
             Act::Elect { pre } => self.voter.campaign(self.status().members, pre),
@@ -570,7 +573,9 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Ends this member; its log stays. No events follow.
     pub async fn stop(&self) {
         self.reporter.stop();
-        let _ended = self.raft.shutdown().await;
+        // In a task of its own: if the first wait for openraft's end is dropped, every later call panics.
+        let raft = self.raft.clone();
+        let _ended = Rt::spawn(async move { drop(raft.shutdown().await) }).await;
     }
 }
 

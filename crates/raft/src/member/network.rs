@@ -21,7 +21,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 use prost::Message;
 
 use super::appends::Appends;
-use super::body::ServerId;
+use super::body::{Position, ServerId};
 use super::reporter::Reporter;
 use super::thrift::{Thrift, Turn};
 use super::types::{MemberTypes, RaftLogId, RaftSnapshot, RaftVote};
@@ -76,6 +76,8 @@ pub(super) struct Network<T> {
     pub(super) transport: T,
     /// Last entry that all members have, sent to followers.
     pub(super) everywhere: Arc<AtomicU64>,
+    /// Last entry that was purged since the start.
+    pub(super) purged: Arc<AtomicU64>,
     pub(super) thrift: Arc<Thrift>,
     /// Knows the last committed entry, which followers get too.
     pub(super) reporter: Arc<Reporter>,
@@ -90,6 +92,7 @@ pub(super) struct Connection<T> {
     to: ServerId,
     transport: T,
     everywhere: Arc<AtomicU64>,
+    purged: Arc<AtomicU64>,
     thrift: Arc<Thrift>,
     reporter: Arc<Reporter>,
     voting: Arc<SharedVoting>,
@@ -104,6 +107,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkFactory<MemberTypes<Rt>> for Net
             to,
             transport: self.transport.clone(),
             everywhere: Arc::clone(&self.everywhere),
+            purged: Arc::clone(&self.purged),
             thrift: Arc::clone(&self.thrift),
             reporter: Arc::clone(&self.reporter),
             voting: Arc::clone(&self.voting),
@@ -142,6 +146,11 @@ impl<T: Transport> Connection<T> {
                 is_prompt,
             })
         })
+    }
+
+    /// Whether the entry after `prev` is purged, so that replication cannot continue from there.
+    pub(super) fn is_purged(&self, prev: Option<RaftLogId>) -> bool {
+        prev.map_or(0, |prev| Position::of(prev).index.0) < self.purged.load(Ordering::Acquire)
     }
 
     /// Notes how long the member took to store entries.

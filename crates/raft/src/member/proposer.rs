@@ -64,9 +64,11 @@ fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>, within: Du
 }
 
 /// Puts a message into the core's queue, which has ample room. If it is full the message is dropped, and its callback
-/// learns that.
-pub(super) fn send<T>(message: impl Future<Output = T>) {
-    let _sent = tokio::task::unconstrained(message).now_or_never();
+/// learns that. A core that is ending gets none: openraft would wait for its end, and panic later because that wait was dropped.
+pub(super) fn send<Rt: AsyncRuntime>(raft: &Raft<MemberTypes<Rt>, Machine>, message: impl Future) {
+    if raft.metrics().borrow_watched().running_state.is_ok() {
+        let _sent = tokio::task::unconstrained(message).now_or_never();
+    }
 }
 
 impl<Rt: AsyncRuntime> Proposer<Rt> {
@@ -136,7 +138,7 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
             if is_heard() {
                 break;
             }
-            send(self.raft.trigger().heartbeat());
+            send(&self.raft, self.raft.trigger().heartbeat());
             let heard = async { while !is_heard() && metrics.changed().await.is_ok() {} };
             let _late = Rt::timeout(AGAIN, heard).await;
         }
@@ -169,6 +171,6 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
             }
         };
         let write = self.raft.write(body).with_leader(LeaderTerm { term });
-        send(write.responder(Answer::new(told)).into_future());
+        send(&self.raft, write.responder(Answer::new(told)).into_future());
     }
 }

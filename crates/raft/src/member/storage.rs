@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use natterjack_store::LogIndex;
 use openraft::entry::RaftEntry as _;
@@ -101,6 +102,8 @@ pub(super) struct RaftLog {
     pub(super) reporter: Arc<Reporter>,
     pub(super) voting: Arc<SharedVoting>,
     pub(super) me: ServerId,
+    /// Last entry that openraft has purged, for the network.
+    pub(super) purged: Arc<AtomicU64>,
 }
 
 impl RaftLog {
@@ -145,7 +148,12 @@ impl<Rt: AsyncRuntime> RaftLogReader<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
-        self.entries(LogIndex(start + 1)..LogIndex(end + 1), READ_BYTES)
+        let mut entries = self.entries(LogIndex(start + 1)..LogIndex(end + 1), READ_BYTES)?;
+        // Replication can ask for entries that were purged meanwhile. It then sends a request without any, which the network fails.
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 }
 
@@ -197,7 +205,9 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
     }
 
     async fn purge(&mut self, upto: RaftLogId) -> Result<(), io::Error> {
-        self.storage.purge(Position::of(upto));
+        let upto = Position::of(upto);
+        self.purged.store(upto.index.0, Ordering::Release);
+        self.storage.purge(upto);
         Ok(())
     }
 }

@@ -176,7 +176,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         let mut voting = self.voting.lock();
         if voting.epoch() == epoch && voting.wants_election(self.voting.now()) {
             voting.begin_vote();
-            send(self.member.raft.trigger().elect(false));
+            send(&self.member.raft, self.member.raft.trigger().elect(false));
         }
     }
 

@@ -93,6 +93,18 @@ fn a_member_that_lost_its_disk_votes_again_once_it_has_everything() {
 }
 
 #[test]
+fn a_member_whose_stop_was_cancelled_answers_with_errors() {
+    use futures_util::FutureExt as _;
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Words>::form(&ALL).await;
+        let member = world.member(world.leader().await).unwrap();
+        assert!(member.stop().now_or_never().is_none());
+        pass(ms(100)).await;
+        assert!(member.form(&Members::voting(ALL)).await.is_err());
+    });
+}
+
+#[test]
 fn a_group_whose_members_all_lost_their_disks_begins_anew() {
     SimRuntime::with_seed(1).block_on(async {
         let world = World::<Words>::form(&ALL).await;

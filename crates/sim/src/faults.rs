@@ -22,6 +22,7 @@ const JOURNAL_FILLS: Duration = ms(40_000);
 const JOURNAL_RELEASES: Duration = ms(60_000);
 /// Files of a full journal. The store aims at two.
 const JOURNAL_FULL: usize = 5;
+const INTERRUPTED_ELECTIONS: usize = 4;
 
 static ABSENCES: AtomicBool = AtomicBool::new(false);
 
@@ -131,6 +132,23 @@ pub(crate) async fn long_absence(world: &World) -> Option<()> {
     Some(())
 }
 
+/// Cuts all power while votes are being written, which takes too short a time for random faults to hit.
+pub(crate) async fn interrupt_elections(world: &World) {
+    for _ in 0..INTERRUPTED_ELECTIONS {
+        hand_over(world, world.any_server());
+        pass(Duration::from_micros(random(4_000))).await;
+        blackout(world).await;
+        pass(ms(1_500)).await;
+    }
+}
+
+async fn blackout(world: &World) {
+    world.ids().into_iter().for_each(|id| world.stop(id, false));
+    for id in world.ids() {
+        world.start(id).await;
+    }
+}
+
 /// Lets things fail, and `operator` act, for `time`.
 pub(crate) async fn fail(world: &World, operator: &mut Operator, time: Duration, pace: Pace) {
     let kinds: Vec<Fault> = ALL.into_iter().filter(|_| chance(50)).collect();
@@ -171,12 +189,7 @@ async fn begin(world: &World, fault: Fault, outages: &mut Outages) {
             world.stop(id, chance(50));
             outages.away = Some((id, now() + ms(3000 + random(3000))));
         }
-        Fault::Blackout => {
-            world.ids().into_iter().for_each(|id| world.stop(id, false));
-            for id in world.ids() {
-                world.start(id).await;
-            }
-        }
+        Fault::Blackout => blackout(world).await,
         Fault::Isolate => world.network().isolate(id, world.ids().into_iter()),
         Fault::CutOneWay => {
             if let Some(to) = any(world.ids().into_iter().filter(|other| *other != id)) {

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::checks::Checks;
 use crate::clients::{cleaner, create, publisher, subscriber};
-use crate::faults::{fail, long_absence, move_consumer};
+use crate::faults::{fail, interrupt_elections, long_absence, move_consumer};
 use crate::healing::{demand, heal, is_settled};
 use crate::logs;
 use crate::operator::{Operator, clean_up, create_stream, rebuild_clusters};
@@ -24,6 +24,8 @@ use crate::world::World;
 const FAULTS: Duration = ms(9_000);
 /// Every so many seeds begin with a long absence of one server.
 const LONG_ABSENCE_EVERY: u64 = 128;
+/// Every so many seeds begin with power cuts during elections.
+const INTERRUPTED_ELECTIONS_EVERY: u64 = 16;
 /// Publishers of each stream. Beside a busy operator one is enough, and the run takes half the time.
 const PUBLISHERS: u64 = 3;
 
@@ -173,6 +175,9 @@ async fn live(world: &World, mut operator: Operator, publishers: u64, pace: Pace
     }
     if seed % LONG_ABSENCE_EVERY == LONG_ABSENCE_EVERY / 2 {
         long_absence(world).await;
+    }
+    if seed % INTERRUPTED_ELECTIONS_EVERY == 4 {
+        interrupt_elections(world).await;
     }
     fail(world, &mut operator, FAULTS, pace).await;
     clean_up(world).await;

@@ -55,9 +55,12 @@ impl Votes {
         ))
     }
 
-    /// Notes that a server has lost its disk, and knows it. Its members may not vote differently in a term nevertheless.
+    /// Notes that a server has lost its disk, and knows it. Its votes for others still bind it. Its own candidacies ended with the
+    /// disk, and no server need have heard of them; one that succeeded falls under the check of leaders.
     pub(crate) fn lost(&mut self, server: ServerId) {
         self.told.retain(|(_, other), _| *other != server);
+        self.given
+            .retain(|((_, voter), _), candidate| (*voter, *candidate) != (server, server));
     }
 
     /// Notes that a server has got an older disk, and does not know it.

@@ -8,6 +8,9 @@
 //! ```
 //! [`main`] is the whole program; the ways a message takes are in `crates/README.md`.
 
+// The futures of the JetStream API nest deeper than the default allows.
+#![recursion_limit = "256"]
+
 mod account;
 mod banner;
 mod callout;

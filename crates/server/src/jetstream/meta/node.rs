@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use natterjack_cluster::reconcile::{Opening, cleanup};
 use natterjack_cluster::runtime::TokioRuntime;
 use natterjack_cluster::{Disposal, LocalReplica as _, Node, Notice, Peer, Service, Settings, Task};
 use natterjack_config::cluster::RouteUrl;
-use natterjack_jetstream::meta::Assignment;
+use natterjack_jetstream::meta::{Assigned, Assignment};
 use natterjack_jsapi::GoTime;
 use natterjack_raft::member::ServerId;
 use natterjack_store::GroupId;
@@ -206,19 +205,7 @@ impl Node for MetaGroup {
     fn run_task(&self, group: u64, replica: Replica, task: Task) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             match task {
-                Task::Configure(assigned) => {
-                    let (account, term) = (Arc::clone(&replica.account), replica.raft_status().term);
-                    if let Err(error) = account
-                        .configure(&replica.stream, assigned.config.clone(), false)
-                        .await
-                    {
-                        // After a change of leader the same configuration is worth another try.
-                        if replica.is_leader() && replica.raft_status().term == term {
-                            self.held.refuse(group, assigned.version);
-                        }
-                        return Err(error.description.into_owned());
-                    }
-                }
+                Task::Configure(assigned) => configure(self, &replica, &assigned).await?,
                 Task::ApplyTombstones => self.bury(group, &replica).await?,
                 Task::Compare => compare(self, group, &replica).await,
             }
@@ -239,6 +226,19 @@ impl Node for MetaGroup {
     fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move { self.jetstream()?.has_brought(&stream).await })
     }
+}
+
+/// Applies the assigned configuration, as the stream's leader.
+async fn configure(meta: &MetaGroup, replica: &Replica, assigned: &Assigned) -> Result<(), String> {
+    let (config, term) = (assigned.config.clone(), replica.raft_status().term);
+    let Err(error) = replica.account.configure(&replica.stream, config, false).await else {
+        return Ok(());
+    };
+    // After a change of leader the same configuration is worth another try.
+    if replica.is_leader() && replica.raft_status().term == term {
+        meta.held.refuse(assigned.group, assigned.version);
+    }
+    Err(error.description.into_owned())
 }
 
 #[cfg(test)]

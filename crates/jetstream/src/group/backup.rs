@@ -108,7 +108,7 @@ impl StreamGroup {
     }
 
     /// Ends a restore: skips sequences that the stream had given up behind its last message, and restores the
-    /// consumers.
+    /// consumers. Sources continue after the messages that are applied by now.
     ///
     /// # Errors
     /// When a consumer cannot be read.
@@ -121,6 +121,7 @@ impl StreamGroup {
         if last > self.stream.overlay.last_seq.0 {
             self.give_up(Seq(last), now.wall_ns);
         }
+        self.stream.resume_upstreams();
         for (name, text) in consumers {
             let mut created = self
                 .consumers

@@ -208,6 +208,7 @@ impl Filled for Arc<Stream> {
     }
 
     async fn end(&self, last: u64, consumers: Vec<(String, Vec<u8>)>) -> Result<(), ApiError> {
+        settled(self).await?;
         ask(self, move |task| {
             task.group.unpack_end(last, &consumers, clock::now())
         })

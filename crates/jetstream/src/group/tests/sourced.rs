@@ -133,7 +133,7 @@ fn sources_continue_after_messages_that_older_servers_copied() {
         };
         world.group.unpack_message(&copied).unwrap();
         world.settle();
-        let mut world = world.restart(sourcing);
+        world.group.unpack_end(1, &[], world.now).unwrap();
         follow(&mut world, &mut origin);
         assert_eq!(payloads(&mut world), shown(&[(1, "3"), (2, "4")]), "{header}");
     }

@@ -24,7 +24,7 @@ use crate::runtime::pause;
 /// may have continued elsewhere.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Entries that are read from the log at once, bytes.
+/// Maximum size of one read from the log, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
 /// The data that a replica is opened from, with its number in the store.

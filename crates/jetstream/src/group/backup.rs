@@ -108,7 +108,7 @@ impl StreamGroup {
     }
 
     /// Ends a restore: skips sequences that the stream had given up behind its last message, and restores the
-    /// consumers. Sources continue after the messages that are applied by now.
+    /// consumers. Sources resume from the restored messages, so those must be applied first.
     ///
     /// # Errors
     /// When a consumer cannot be read.

@@ -251,7 +251,7 @@ where
             return Poll::Pending;
         };
         let mut answer = if request.entries.is_empty() && self.connection.is_purged(request.prev_log_id) {
-            // After a success openraft would ask for the same entries for ever.
+            // Fail the replication stream: if this request succeeded, openraft would retry the purged range forever.
             std::future::ready(Err(io::Error::other("the next entries are purged"))).boxed()
         } else {
             self.connection.append(body, way).boxed()

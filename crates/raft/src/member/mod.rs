@@ -573,7 +573,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
     /// Ends this member; its log stays. No events follow.
     pub async fn stop(&self) {
         self.reporter.stop();
-        // In a task of its own: if the first wait for openraft's end is dropped, every later call panics.
+        // Spawned so that it cannot be cancelled: after a cancelled `shutdown`, later openraft calls panic.
         let raft = self.raft.clone();
         let _ended = Rt::spawn(async move { drop(raft.shutdown().await) }).await;
     }

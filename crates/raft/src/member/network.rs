@@ -76,7 +76,7 @@ pub(super) struct Network<T> {
     pub(super) transport: T,
     /// Last entry that all members have, sent to followers.
     pub(super) everywhere: Arc<AtomicU64>,
-    /// Last entry that was purged since the start.
+    /// Index of the last purged log entry; 0 until this member first purges.
     pub(super) purged: Arc<AtomicU64>,
     pub(super) thrift: Arc<Thrift>,
     /// Knows the last committed entry, which followers get too.

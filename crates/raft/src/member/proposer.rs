@@ -64,7 +64,8 @@ fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>, within: Du
 }
 
 /// Puts a message into the core's queue, which has ample room. If it is full the message is dropped, and its callback
-/// learns that. A core that is ending gets none: openraft would wait for its end, and panic later because that wait was dropped.
+/// learns that. Skipped once the core is shutting down: the send would join the core task, and cancelling that join makes
+/// later openraft calls panic.
 pub(super) fn send<Rt: AsyncRuntime>(raft: &Raft<MemberTypes<Rt>, Machine>, message: impl Future) {
     if raft.metrics().borrow_watched().running_state.is_ok() {
         let _sent = tokio::task::unconstrained(message).now_or_never();

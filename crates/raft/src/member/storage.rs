@@ -102,7 +102,7 @@ pub(super) struct RaftLog {
     pub(super) reporter: Arc<Reporter>,
     pub(super) voting: Arc<SharedVoting>,
     pub(super) me: ServerId,
-    /// Last entry that openraft has purged, for the network.
+    /// Index of the last purged log entry, shared with the replication connections.
     pub(super) purged: Arc<AtomicU64>,
 }
 
@@ -149,7 +149,7 @@ impl<Rt: AsyncRuntime> RaftLogReader<MemberTypes<Rt>> for RaftLog {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, io::Error> {
         let mut entries = self.entries(LogIndex(start + 1)..LogIndex(end + 1), READ_BYTES)?;
-        // Replication can ask for entries that were purged meanwhile. It then sends a request without any, which the network fails.
+        // A purge can race with replication. Return nothing instead of a gap; `Appends` fails the resulting empty request.
         if entries.first().is_some_and(|first| first.log_id.index != start) {
             entries.clear();
         }

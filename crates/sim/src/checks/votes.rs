@@ -55,8 +55,8 @@ impl Votes {
         ))
     }
 
-    /// Notes that a server has lost its disk, and knows it. Its votes for others still bind it. Its own candidacies ended with the
-    /// disk, and no server need have heard of them; one that succeeded falls under the check of leaders.
+    /// Notes that a server has lost its disk, and knows it. Its votes for other candidates still bind it. Its votes for
+    /// itself are dropped, since no other server may have seen them; the one-leader-per-term check covers elections that it won.
     pub(crate) fn lost(&mut self, server: ServerId) {
         self.told.retain(|(_, other), _| *other != server);
         self.given

@@ -92,7 +92,7 @@ const TRAFFIC: &[Action] = &[
 ];
 
 /// Every prefix with a treatment of its own; the first matching row counts. None exempts more than nats-server does.
-const PREFIXES: [Prefix; 9] = [
+const PREFIXES: [Prefix; 10] = [
     // Servers strip this prefix when routing, which would bypass the permissions for the remaining subject.
     Prefix {
         prefixes: &[GATEWAY_REPLY, b"$GR."],
@@ -105,6 +105,13 @@ const PREFIXES: [Prefix; 9] = [
         prefixes: &[b"$JS.ACK.", b"_R_."],
         parties: CLIENTS,
         actions: &[Action::Reply],
+        treatment: Treatment::Reserved,
+    },
+    // Raft channels to leaf nodes, which only servers may open.
+    Prefix {
+        prefixes: &[b"$NRG.NJ."],
+        parties: CLIENTS,
+        actions: &[Action::Publish, Action::Reply],
         treatment: Treatment::Reserved,
     },
     // nats-server's raft traffic, which may pass through any account. The system account is trusted with it.

@@ -154,7 +154,9 @@ fn stream(accounts: &Accounts, owner: &str, import: &Import) -> Result<StreamImp
     if allowing(exports, Kind::Stream, owner, subject).is_none() {
         return Err("stream import not authorized".into());
     }
-    find_cycle(accounts, Kind::Stream, owner, account, &local)?;
+    for name in [&local, subject] {
+        find_cycle(accounts, Kind::Stream, owner, account, name)?;
+    }
     let mut ways = None;
     if local != *subject && !is_literal(subject.as_bytes()) {
         let there = strict(subject, &local).map_err(|why| {
@@ -244,7 +246,7 @@ fn find_cycle(
         if seen.len() >= DEPTH_MAX {
             return Err("search cycle depth exhausted".into());
         }
-        let steps = accounts.get(account).map(|linked| steps(linked, kind));
+        let steps = accounts.get(account).map(|linked| steps(linked, kind, subject));
         for step in steps.unwrap_or_default() {
             if !collides(subject.as_bytes(), step.reached.as_bytes()) {
                 continue;
@@ -262,8 +264,12 @@ fn find_cycle(
     Ok(())
 }
 
-fn steps(linked: &Linked, kind: Kind) -> Vec<Step<'_>> {
+fn steps<'a>(linked: &'a Linked, kind: Kind, subject: &str) -> Vec<Step<'a>> {
+    let covers =
+        |export: &Export| export.kind == kind && is_subset(subject.as_bytes(), export.subject.as_bytes());
     match kind {
+        // Messages that the account does not export cannot come back.
+        Kind::Stream if !linked.exports.iter().any(covers) => Vec::new(),
         Kind::Stream => linked
             .streams
             .iter()

@@ -75,6 +75,23 @@ fn cycles_are_refused_and_diamonds_are_not() {
 }
 
 #[test]
+fn a_cycle_of_streams_is_found_by_their_exported_subjects() {
+    let account = |name: &str, export: &str, import: Import| {
+        let mut draft = Draft::new(name);
+        (draft.exports, draft.imports) = (vec![Export::stream(export)], vec![import]);
+        draft
+    };
+    let mut drafts = [
+        account("X", "news.*", Import::stream("Y", "local", "news.local")),
+        account("Y", "local", Import::stream("X", "news.*", "$1")),
+    ];
+    for _ in 0..2 {
+        assert!(Links::check(&drafts).unwrap_err()[0].ends_with("import forms a cycle"));
+        drafts.reverse();
+    }
+}
+
+#[test]
 fn subscriptions_find_their_part_of_an_import() {
     let import = |subject: &str, to: &str, prefix: &str| {
         let import = Import {

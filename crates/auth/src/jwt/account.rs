@@ -125,6 +125,10 @@ pub struct ExportClaims {
     pub token_position: usize,
     /// Whether traces of messages go on in this account.
     pub allow_trace: bool,
+    /// Free text.
+    pub description: String,
+    /// URL of further information.
+    pub info_url: String,
 }
 
 /// Where the latency of a service is published.
@@ -163,6 +167,17 @@ pub struct ImportClaims {
     pub allow_trace: bool,
 }
 
+impl ImportClaims {
+    /// The subject in the exporting account.
+    pub(super) fn exported_subject(&self) -> &str {
+        if self.kind == Some(Kind::Service) && !self.to.is_empty() {
+            &self.to
+        } else {
+            &self.subject
+        }
+    }
+}
+
 /// A subject that messages are mapped to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
@@ -174,6 +189,12 @@ pub struct WeightedSubject {
     pub weight: u8,
     /// The cluster in which it counts; empty is any.
     pub cluster: String,
+}
+
+impl WeightedSubject {
+    pub(super) const fn percent(&self) -> u8 {
+        if self.weight == 0 { 100 } else { self.weight }
+    }
 }
 
 /// Destination of traces for messages whose `traceparent` asks for one.
@@ -225,6 +246,12 @@ pub struct AccountClaims {
     /// Service that decides about logins.
     #[serde(rename = "authorization")]
     pub callout: CalloutClaims,
+    /// Free text.
+    pub description: String,
+    /// URL of further information.
+    pub info_url: String,
+    /// The account that nats-server uses for replication: `system` or `owner`. Only validated.
+    pub cluster_traffic: String,
 }
 
 impl Body for AccountClaims {
@@ -276,7 +303,7 @@ fn responses<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Responses>, D:
 /// Percent, or `headers`.
 fn sampling<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
     match Value::deserialize(from)? {
-        Value::String(text) if text == "headers" => Ok(0),
+        Value::String(text) if text.eq_ignore_ascii_case("headers") => Ok(0),
         value => value
             .as_u64()
             .and_then(|n| u8::try_from(n).ok())
@@ -300,6 +327,7 @@ fn signing_keys<'de, D: Deserializer<'de>>(
 ) -> Result<BTreeMap<String, Option<Arc<Scope>>>, D::Error> {
     let keys = Vec::<Value>::deserialize(from)?;
     keys.into_iter()
+        .filter(|key| key.is_string() || key.is_object())
         .map(|key| match key {
             Value::String(key) => Ok((key, None)),
             Value::Object(scope) if scope.get("kind").is_some_and(|kind| kind == "user_scope") => {

@@ -161,7 +161,7 @@ pub struct Home {
 pub struct Approval {
     /// Account and permissions; the user only where the service has named one.
     pub identity: Identity,
-    /// The key that issued the client's new token.
+    /// The signing key that issued the client's new token, or else its account.
     pub issuer: String,
     /// Time at which the client has to leave.
     pub expires: Option<Expiry>,
@@ -201,7 +201,7 @@ impl Approval {
             home,
             ..self.clone()
         };
-        renewed.grant(own.map_err(Refusal::Invalid)?);
+        renewed.grant(own);
         Ok(renewed)
     }
 
@@ -239,7 +239,7 @@ fn rights(
         Some(Some(scope)) => scoped(user, tenant, scope)?,
         _ => user.body.clone(),
     };
-    if tenant.claims.untimely(now.unix_s).is_some() {
+    if !tenant.claims.is_in_force(now.unix_s) {
         return Err(Refusal::AccountExpired(account.to_owned()));
     }
     if is_revoked(&tenant.claims.body.revocations, &user.subject, user.issued_s) {
@@ -377,14 +377,20 @@ impl Question {
             Refusal::Kind => format!("Authorized user on account {account:?} using invalid connection type"),
             other => other.to_string(),
         })?;
-        let own = permissions(&body.publish, &body.subscribe, body.responses.as_ref())?;
+        let own = permissions(&body.publish, &body.subscribe, body.responses.as_ref());
+        let issuer = if user.body.issuer_account.is_empty() {
+            &name
+        } else {
+            &user.issuer
+        }
+        .clone();
         let mut approval = Approval {
             identity: Identity {
                 user: Some(user.name.clone()).filter(|name| !name.is_empty()),
                 account: name,
                 permissions: None,
             },
-            issuer: user.issuer.clone(),
+            issuer,
             expires: None,
             service: self.service.clone(),
             home,

@@ -7,13 +7,13 @@ const DAY_S: u32 = 24 * 60 * 60;
 /// The second of the day that `HH:MM:SS` names.
 fn second(text: &str) -> Option<u32> {
     let mut parts = text.split(':');
-    let mut next = |most: u32| -> Option<u32> {
+    let mut next = |most: u32, digits_min: usize| -> Option<u32> {
         let part = parts.next()?;
-        let is_number = part.len() <= 2 && part.bytes().all(|b| b.is_ascii_digit());
+        let is_number = (digits_min..=2).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
         let number = part.parse().ok().filter(|_| is_number)?;
         (number < most).then_some(number)
     };
-    let (hour, minute, second) = (next(24)?, next(60)?, next(60)?);
+    let (hour, minute, second) = (next(24, 1)?, next(60, 2)?, next(60, 2)?);
     parts
         .next()
         .is_none()
@@ -30,9 +30,9 @@ pub(super) fn check(hours: &Hours) -> Result<(), String> {
     Ok(())
 }
 
-/// Seconds that are left at the second `now` of a day in the first range that has it.
+/// Seconds that are left at the second `now` of a day in the range that lasts longest.
 pub(super) fn left(ranges: &[Hours], now: u32) -> Option<u32> {
-    ranges.iter().find_map(|range| {
+    let left = ranges.iter().filter_map(|range| {
         let (start, end) = (second(&range.start)?, second(&range.end)?);
         if start <= end {
             return (start <= now && now < end).then(|| end - now);
@@ -43,7 +43,8 @@ pub(super) fn left(ranges: &[Hours], now: u32) -> Option<u32> {
         } else {
             (start <= now).then(|| (end + DAY_S).saturating_sub(now))
         }
-    })
+    });
+    left.max()
 }
 
 #[cfg(test)]
@@ -67,10 +68,13 @@ mod tests {
             (left(&night, 5 * 3600), left(&night, 6 * 3600)),
             (Some(3600), None)
         );
+        let both = [range("07:00:00", "09:00:00"), day.clone()].concat();
+        assert_eq!(left(&both, 8 * 3600), Some(8 * 3600 + 10));
         for bad in [
             "",
             "1",
             "24:00:00",
+            "8:0:0",
             "10:60:00",
             "10:00:00:1",
             "-1:00:00",

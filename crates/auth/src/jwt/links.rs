@@ -7,7 +7,7 @@ use natterjack_subject::is_subset;
 use super::account::{Activation, ExportClaims, ImportClaims, is_revoked};
 use super::token::{Claims, decode};
 use super::trust::{Tenant, Trust};
-use crate::account::{Draft, Export, Import, Kind, Latency};
+use crate::account::{Draft, Export, Import, Kind, Latency, Responses};
 
 /// Exports and imports of all accounts as they are asked for.
 #[derive(Debug, Default)]
@@ -21,13 +21,17 @@ pub struct Drafts {
     pub changes_s: Option<i64>,
 }
 
-/// The subject there of `import`.
-fn wanted(import: &ImportClaims) -> &str {
-    let is_old = import.local_subject.is_empty() && !import.to.is_empty();
-    if import.kind == Some(Kind::Service) && is_old {
-        &import.to
-    } else {
-        &import.subject
+/// The subject of a private export, and the second in which the activation for it expires.
+type Opened<'a> = (&'a str, i64);
+
+/// Services that the system account exports whatever its JWT lists. The fourth token is the importer's key.
+const SYSTEM_EXPORTS: [&str; 2] = ["$SYS.REQ.ACCOUNT.*.CONNZ", "$SYS.REQ.ACCOUNT.*.STATZ"];
+
+fn system_export(subject: &str) -> Export {
+    Export {
+        token_position: 4,
+        responses: Responses::Stream,
+        ..Export::service(subject)
     }
 }
 
@@ -55,7 +59,7 @@ fn import(claims: &ImportClaims) -> Option<Import> {
     let mut import = Import {
         kind,
         account: claims.account.clone(),
-        subject: wanted(claims).to_owned(),
+        subject: claims.exported_subject().to_owned(),
         to: claims.local_subject.clone(),
         share: claims.share,
         allow_trace: claims.allow_trace,
@@ -70,7 +74,7 @@ fn import(claims: &ImportClaims) -> Option<Import> {
     Some(import)
 }
 
-/// Checks the permission that `import` carries for `importer`; gives its last second, 0 for none.
+/// Checks the permission that `import` carries for `importer`; returns the second of its expiry, 0 for none.
 fn activated(
     exporter: &Tenant,
     export: &ExportClaims,
@@ -81,13 +85,16 @@ fn activated(
     let token: Claims<Activation> = decode(&import.token).ok()?;
     let account = &exporter.claims.subject;
     let speaks = token.issuer == *account || token.body.issuer_account == *account;
-    let covers = is_subset(wanted(import).as_bytes(), token.body.subject.as_bytes());
+    let covers = is_subset(
+        import.exported_subject().as_bytes(),
+        token.body.subject.as_bytes(),
+    );
     let counts = speaks
         && (token.issuer == *account || exporter.has_issuer(&token.issuer))
         && token.subject == importer
         && token.body.kind == import.kind
         && covers
-        && token.untimely(now_s).is_none()
+        && token.is_in_force(now_s)
         && !is_revoked(&export.revocations, importer, token.issued_s);
     counts.then_some(token.expires_s)
 }
@@ -102,6 +109,10 @@ impl Trust {
             let exports = tenant.claims.body.exports.iter();
             let mut draft = Draft::new(key);
             draft.exports = exports.filter_map(|claims| export(claims, key)).collect();
+            if *key == self.system_account {
+                // A second export of the same subject replaces the first, but keeps its token position.
+                draft.exports.splice(0..0, SYSTEM_EXPORTS.map(system_export));
+            }
             drafts.insert(key, draft);
         }
         for (key, tenant) in &self.tenants {
@@ -113,11 +124,11 @@ impl Trust {
                         continue;
                     }
                 };
-                if let Some((index, expires_s)) = opened {
+                if let Some((opened, expires_s)) = opened {
                     let exporter = drafts.get_mut(claims.account.as_str());
-                    let export = exporter.and_then(|draft| draft.exports.get_mut(index));
-                    export
-                        .into_iter()
+                    let exports = exporter.into_iter().flat_map(|draft| &mut draft.exports);
+                    exports
+                        .filter(|export| export.kind == import.kind && export.subject == opened)
                         .for_each(|export| export.accounts.push(key.clone()));
                     let end = Some(expires_s).filter(|end| *end > 0);
                     all.changes_s = all.changes_s.into_iter().chain(end).min();
@@ -142,7 +153,7 @@ impl Trust {
         key: &str,
         claims: &ImportClaims,
         now_s: i64,
-    ) -> Result<(Import, Option<(usize, i64)>), String> {
+    ) -> Result<(Import, Option<Opened<'_>>), String> {
         let (account, subject) = (&claims.account, &claims.subject);
         let name = claims.kind.unwrap_or_default().name();
         let Some(exporter) = self.tenant(account) else {
@@ -158,17 +169,16 @@ impl Trust {
         };
         let import = import(claims).ok_or_else(refused)?;
         let offered = exporter.claims.body.exports.iter();
-        let mut covering = offered.enumerate().filter(|(_, export)| {
+        let mut covering = offered.filter(|export| {
             export.kind == claims.kind && is_subset(import.subject.as_bytes(), export.subject.as_bytes())
         });
-        let same = covering
-            .clone()
-            .find(|(_, export)| export.subject == import.subject);
+        let same = covering.clone().find(|export| export.subject == import.subject);
         let export = same.or_else(|| covering.next());
-        let Some((index, export)) = export.filter(|(_, export)| export.needs_token) else {
+        // A token position replaces the activation.
+        let Some(export) = export.filter(|export| export.needs_token && export.token_position == 0) else {
             return Ok((import, None));
         };
         let end = activated(exporter, export, claims, key, now_s).ok_or_else(refused)?;
-        Ok((import, Some((index, end))))
+        Ok((import, Some((&export.subject, end))))
     }
 }

@@ -213,6 +213,11 @@ impl Trust {
         }
         let tenant = Arc::clone(
             self.tenant(account)
+                .or_else(|| {
+                    self.provisional
+                        .as_ref()
+                        .filter(|tenant| tenant.claims.subject == *account)
+                })
                 .ok_or_else(|| Refusal::Account(account.to_owned()))?,
         );
         if !tenant.has_issuer(&user.issuer) {
@@ -231,13 +236,13 @@ impl Trust {
                 return Err(Refusal::Proxy);
             }
         }
-        if tenant.claims.untimely(now.unix_s).is_some() {
+        if !tenant.claims.is_in_force(now.unix_s) {
             return Err(Refusal::AccountExpired(tenant.claims.subject.clone()));
         }
         prove(&user, client, &tenant)?;
         let left = place_and_time(&user.body, client, now)?;
         let until_s = left.map(|left| now.unix_s + i64::from(left));
-        let admission = admission(&user, tenant, scope, until_s)?;
+        let admission = admission(&user, tenant, scope, until_s);
         let own = &admission.tenant.claims.body.callout.auth_users;
         if own.is_empty() || own.contains(&user.subject) {
             Ok(Entry::Admitted(admission))
@@ -254,6 +259,11 @@ pub(super) fn check(user: &Claims<UserClaims>, now: &Moment<'_>) -> Result<(), R
         return invalid(text.to_owned());
     }
     let body = &user.body;
+    let mut issues = Vec::new();
+    super::check::permissions(&body.publish, &body.subscribe, &mut issues);
+    if let Some(issue) = issues.into_iter().next() {
+        return invalid(issue);
+    }
     if let Some(source) = body.sources.iter().find(|text| Network::parse(text).is_none()) {
         return invalid(format!("invalid cidr {source:?} in user src limits"));
     }
@@ -279,11 +289,7 @@ pub(super) fn scoped(
     tenant: &Tenant,
     scope: &Scope,
 ) -> Result<UserClaims, Refusal> {
-    let nothing = UserClaims {
-        issuer_account: user.body.issuer_account.clone(),
-        ..UserClaims::default()
-    };
-    if user.body != nothing {
+    if !user.body.fits_scope() {
         return Err(Refusal::Scoped);
     }
     let account = &tenant.claims;
@@ -343,21 +349,20 @@ fn admission(
     tenant: Arc<Tenant>,
     scope: Option<Arc<Scope>>,
     until_s: Option<i64>,
-) -> Result<Admission, Refusal> {
+) -> Admission {
     let body = &user.body;
     let own = permissions(&body.publish, &body.subscribe, body.responses.as_ref());
-    let own = own.map_err(Refusal::Invalid)?.map(Arc::new);
-    let ends = |at_s: i64, of_account| (at_s > 0).then_some(Expiry { at_s, of_account });
+    let ends = |at_s: i64, of_account| (at_s != 0).then_some(Expiry { at_s, of_account });
     let expires = [
         ends(user.expires_s, false),
         until_s.and_then(|at_s| ends(at_s, false)),
         ends(tenant.claims.expires_s, true),
     ];
-    Ok(Admission {
+    Admission {
         identity: Identity {
             user: Some(user.subject.clone()),
             account: tenant.claims.subject.clone(),
-            permissions: own.or_else(|| tenant.default_permissions.clone()),
+            permissions: own.map(Arc::new).or_else(|| tenant.default_permissions.clone()),
         },
         name: user.name.clone(),
         issuer: user.issuer.clone(),
@@ -368,5 +373,5 @@ fn admission(
         expires: expires.into_iter().flatten().min_by_key(|expiry| expiry.at_s),
         tenant,
         scope,
-    })
+    }
 }

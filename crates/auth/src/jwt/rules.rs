@@ -33,49 +33,37 @@ pub struct RuleClaims {
 }
 
 /// Permissions of a token; `None` when it has none.
-///
-/// # Errors
-/// The first entry that cannot be one.
 pub(super) fn permissions(
     publish: &SubjectClaims,
     subscribe: &SubjectClaims,
     responses: Option<&ResponseClaims>,
-) -> Result<Option<Permissions>, String> {
+) -> Option<Permissions> {
     let nothing = SubjectClaims::default();
     if *publish == nothing && *subscribe == nothing && responses.is_none() {
-        return Ok(None);
+        return None;
     }
     let mut permissions = Permissions {
-        publish: subjects(publish, false)?,
-        subscribe: subjects(subscribe, true)?,
+        publish: subjects(publish, false),
+        subscribe: subjects(subscribe, true),
         responses: responses.map(response_rules),
     };
     // A user that may answer requests may publish nothing else, unless it is named.
     if permissions.responses.is_some() && permissions.publish.allow.is_none() {
         permissions.publish.allow = Some(Vec::new());
     }
-    Ok(Some(permissions))
+    Some(permissions)
 }
 
-fn subjects(claims: &SubjectClaims, queues: bool) -> Result<SubjectRules, String> {
-    let read = |list: &[String]| -> Result<Vec<Rule>, String> {
-        list.iter().map(|text| rule(text, queues)).collect()
+/// Entries that can match nothing are left out. An `allow` list of only such entries allows nothing.
+fn subjects(claims: &SubjectClaims, queues: bool) -> SubjectRules {
+    let read = |list: &[String]| -> Vec<Rule> {
+        let rules = list.iter().filter_map(|text| Rule::parse(text).ok());
+        rules.filter(|rule| queues || rule.queue.is_none()).collect()
     };
-    let allow = read(&claims.allow)?;
-    Ok(SubjectRules {
-        allow: Some(allow).filter(|list| !list.is_empty()),
-        deny: read(&claims.deny)?,
-    })
-}
-
-fn rule(text: &str, queues: bool) -> Result<Rule, String> {
-    let rule = Rule::parse(text).map_err(|_| format!("subject {text:?} is not a valid subject"))?;
-    if rule.queue.is_some() && !queues {
-        return Err(format!(
-            "Permission Subject \"{text}\" is not allowed to contain queue"
-        ));
+    SubjectRules {
+        allow: (!claims.allow.is_empty()).then(|| read(&claims.allow)),
+        deny: read(&claims.deny),
     }
-    Ok(rule)
 }
 
 /// 0 is the default, as with nats-server.

@@ -1,5 +1,7 @@
 //! Templates: rights of a kind of users, with places for the differences between them, such as `orders.{{name()}}.>`.
 
+use std::collections::BTreeMap;
+
 use natterjack_subject::is_valid_subject;
 
 use super::account::AccountClaims;
@@ -19,12 +21,9 @@ pub(super) struct For<'a> {
 
 /// Values of all labels `name:value`.
 fn labelled(tags: &[String], name: &str) -> Vec<String> {
-    let prefix = format!("{}:", name.trim());
-    let value = |tag: &String| {
-        let (start, value) = tag.split_at_checked(prefix.len())?;
-        start.eq_ignore_ascii_case(&prefix).then(|| value.to_owned())
-    };
-    tags.iter().filter_map(value).collect()
+    let prefix = format!("{name}:");
+    let values = tags.iter().filter_map(|tag| tag.strip_prefix(&prefix));
+    values.map(str::to_owned).collect()
 }
 
 impl For<'_> {
@@ -46,23 +45,28 @@ impl For<'_> {
         })
     }
 
-    /// Everything that `text` may become.
+    /// Everything that `text` may become. A place that is repeated has the same value throughout a subject.
     fn each(self, text: &str) -> Option<Vec<String>> {
-        let mut made = vec![String::new()];
-        let mut rest = text;
+        // Each subject so far, with the values that it has chosen.
+        let mut made = vec![(String::new(), BTreeMap::<&str, usize>::new())];
+        let (mut rest, mut combinations) = (text, 1_usize);
         while let Some((before, place, behind)) = next_place(rest) {
             let values = self.values(place)?;
-            if made.len().saturating_mul(values.len()) > SUBJECTS_MAX {
+            combinations = combinations.saturating_mul(values.len());
+            if combinations > SUBJECTS_MAX {
                 return None;
             }
-            made = made
-                .iter()
-                .flat_map(|start| values.iter().map(move |value| format!("{start}{before}{value}")))
-                .collect();
+            for (start, chosen) in std::mem::take(&mut made) {
+                let fits = |(at, _): &(usize, &String)| chosen.get(place).is_none_or(|earlier| earlier == at);
+                for (at, value) in values.iter().enumerate().filter(fits) {
+                    let mut chosen = chosen.clone();
+                    chosen.insert(place, at);
+                    made.push((format!("{start}{before}{value}"), chosen));
+                }
+            }
             rest = behind;
         }
-        made.iter_mut().for_each(|start| start.push_str(rest));
-        Some(made)
+        Some(made.into_iter().map(|(start, _)| start + rest).collect())
     }
 
     /// Fills a list in. Entries that make no subject are left out; where that would allow more, it fails.

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::account::Links;
 
+mod validation;
+
 /// A second at which all tests happen.
 const NOW: i64 = 1_800_000_000;
 
@@ -293,7 +295,7 @@ fn accounts_expire_with_their_users() {
         json!({}),
     );
     assert_eq!(
-        world.login_at(&user, NOW + 6).unwrap_err(),
+        world.login_at(&user, NOW + 5).unwrap_err(),
         Refusal::AccountExpired(world.account.public_key())
     );
 }
@@ -374,6 +376,8 @@ fn templates_are_filled_in() {
         !can(json!({"pub": {"allow": ["a.{{tag(none)}}"]}}), "z"),
         "an emptied list opens nothing"
     );
+    let twice = || allow("{{tag(dept)}}.{{tag(dept)}}");
+    assert!(can(twice(), "x.x") && can(twice(), "y.y") && !can(twice(), "x.y"));
     let denied = json!({"pub": {"deny": ["a.{{tag(none)}}"]}});
     assert_eq!(with(denied, json!({})).unwrap_err(), Refusal::Template);
     assert_eq!(
@@ -450,7 +454,18 @@ fn private_exports_need_a_token_of_the_exporter() {
         (1, 0, Some(NOW + 3))
     );
     assert_eq!(links(&activation("svc.>", json!({})), 0), (1, 0, None));
-    assert_eq!(links(&activation("svc.b", json!({})), 0), (0, 1, None));
+    assert_eq!(links(&activation("svc.a", json!({"exp": NOW})), 0), (0, 1, None));
+    let first_version = json!({
+        "iss": exporter.public_key(), "sub": importer.public_key(), "iat": NOW, "type": "activation",
+        "nats": {"subject": "svc.a", "type": "service"},
+    });
+    let first_version = sign(
+        &exporter,
+        &json!({"typ": "jwt", "alg": "ed25519"}),
+        &first_version,
+        true,
+    );
+    assert_eq!(links(&first_version, 0), (1, 0, None));
     assert_eq!(
         links(&activation("svc.a", json!({"exp": NOW - 3})), 0),
         (0, 1, None)

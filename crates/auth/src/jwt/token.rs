@@ -9,6 +9,8 @@ use serde_json::{Map, Value};
 
 /// The newest version of claims that is understood.
 const VERSION_MAX: i64 = 2;
+/// Longest token, bytes.
+const TOKEN_BYTES_MAX: usize = 1024 * 1024;
 
 /// Reason to refuse a token, in nats-server's words.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,11 +38,23 @@ pub enum JwtError {
     #[error("claim failed V{0} signature verification")]
     Signature(u8),
     /// A key of this kind may not issue such claims.
-    #[error("unable to validate expected prefixes - {0}")]
+    #[error("unable to validate expected prefixes - [{}]", key_kinds(.0))]
     Issuer(&'static str),
     /// It is about something else.
     #[error("not {0} claim")]
     Kind(&'static str),
+}
+
+/// Names of the kinds of keys that begin with `letters`.
+fn key_kinds(letters: &str) -> String {
+    let kinds = [
+        ('A', "account"),
+        ('O', "operator"),
+        ('N', "server"),
+        ('U', "user"),
+    ];
+    let named = kinds.into_iter().filter(|(letter, _)| letters.contains(*letter));
+    named.map(|(_, name)| name).collect::<Vec<_>>().join(" ")
 }
 
 /// Claims of one kind of token beside the common ones.
@@ -94,6 +108,12 @@ impl<T> Claims<T> {
         } else {
             None
         }
+    }
+
+    /// Whether an account or activation is valid at the second `now_s`. These end when the second of their expiry begins.
+    #[must_use]
+    pub const fn is_in_force(&self, now_s: i64) -> bool {
+        self.not_before_s <= now_s && (self.expires_s == 0 || now_s < self.expires_s)
     }
 
     fn with<U>(self, body: U) -> Claims<U> {
@@ -158,6 +178,12 @@ fn forget_nulls(value: &mut Value) {
 
 impl<'a> Parts<'a> {
     fn of(token: &'a str) -> Result<Self, JwtError> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(JwtError::Content(format!(
+                "token size {} exceeds maximum of {TOKEN_BYTES_MAX} bytes: token too large",
+                token.len()
+            )));
+        }
         let (signed, signature) = token.rsplit_once('.').ok_or(JwtError::Parts)?;
         let (header, claims) = signed.split_once('.').ok_or(JwtError::Parts)?;
         if claims.contains('.') {
@@ -221,6 +247,10 @@ pub fn decode<T: Body>(token: &str) -> Result<Claims<T>, JwtError> {
         return Err(JwtError::Newer);
     }
     if is_first {
+        // An activation had the type of its import here.
+        if let Some(kind) = nats.remove("type") {
+            nats.insert("kind".to_owned(), kind);
+        }
         for name in ["type", "issuer_account"] {
             nats.extend(claims.remove(name).map(|value| (name.to_owned(), value)));
         }

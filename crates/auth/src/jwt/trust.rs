@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::account::AccountClaims;
 use super::rules::permissions;
 use super::token::{Body, Claims, decode};
-use super::{Admission, JwtError, check};
+use super::{Admission, JwtError, UserClaims, check};
 use crate::permissions::Permissions;
 
 /// Claims of an operator.
@@ -78,7 +78,16 @@ impl Claims<AccountClaims> {
     /// Everything in it that cannot be.
     #[must_use]
     pub fn issues(&self) -> Vec<String> {
-        check::issues(&self.body)
+        check::issues(&self.subject, &self.body)
+    }
+
+    /// Errors of the mappings that cannot be applied. The account works without them.
+    #[must_use]
+    pub fn mapping_errors(&self) -> Vec<String> {
+        let mappings = self.body.mappings.iter();
+        mappings
+            .filter_map(|(source, to)| check::mapping(source, to).err())
+            .collect()
     }
 }
 
@@ -135,6 +144,10 @@ pub struct Trust {
     /// The token of clients that present none.
     pub(super) sentinel: Option<String>,
     pub(super) tenants: BTreeMap<String, Arc<Tenant>>,
+    /// Used for logins to the system account while its token is missing.
+    pub(super) provisional: Option<Arc<Tenant>>,
+    /// Key of the system account, which has built-in exports.
+    pub(super) system_account: String,
 }
 
 impl Trust {
@@ -178,12 +191,40 @@ impl Trust {
         self
     }
 
-    /// The token that counts for a client which presents `token`, or none.
+    /// Names the system account.
+    #[must_use]
+    pub fn with_system_account(mut self, key: &str) -> Self {
+        key.clone_into(&mut self.system_account);
+        self
+    }
+
+    /// Admits users that the account `key` has signed itself until its token is known, so that they can make the first push.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_provisional_account(mut self, key: &str) -> Self {
+        let mut claims = Claims::<AccountClaims>::default();
+        key.clone_into(&mut claims.subject);
+        let limits = &mut claims.body.limits;
+        (limits.subscriptions, limits.payload, limits.data) = (-1, -1, -1);
+        (limits.connections, limits.leaf_nodes) = (-1, -1);
+        self.provisional = Some(Arc::new(Tenant {
+            token: String::new(),
+            claims,
+            default_permissions: None,
+            is_strict: false,
+        }));
+        self
+    }
+
+    /// The token that counts for a client which presents `token`. The sentinel replaces anything that is no user JWT.
     #[must_use]
     pub fn token_of<'a>(&'a self, token: Option<&'a str>) -> Option<&'a str> {
-        token
-            .filter(|token| !token.is_empty())
-            .or(self.sentinel.as_deref())
+        match &self.sentinel {
+            Some(sentinel) if token.is_none_or(|token| decode::<UserClaims>(token).is_err()) => {
+                Some(sentinel)
+            }
+            _ => token.filter(|token| !token.is_empty()),
+        }
     }
 
     /// Whether a client that logged in as `known` could do so again, since nothing has changed for it.
@@ -258,7 +299,7 @@ impl Trust {
         let default = permissions(&rules.publish, &rules.subscribe, rules.responses.as_ref());
         Ok(Tenant {
             token: token.to_owned(),
-            default_permissions: default.map_err(|error| one(&error))?.map(Arc::new),
+            default_permissions: default.map(Arc::new),
             is_strict: self.strict.contains(&claims.issuer),
             claims,
         })
@@ -270,6 +311,7 @@ impl Trust {
     /// As [`Trust::read`]; then there is no such account.
     pub fn admit(&mut self, key: &str, token: &str) -> Result<(), Vec<String>> {
         self.tenants.remove(key);
+        self.provisional.take_if(|tenant| tenant.claims.subject == key);
         let tenant = self.read(token)?;
         if tenant.claims.subject != key {
             return Err(vec!["subject does not match jwt content".to_owned()]);

@@ -69,6 +69,18 @@ pub struct UserClaims {
     pub issuer_account: String,
 }
 
+impl UserClaims {
+    /// Whether a scoped signing key may have issued them: they have no permissions or limits.
+    #[must_use]
+    pub fn fits_scope(&self) -> bool {
+        let nothing = Self {
+            issuer_account: self.issuer_account.clone(),
+            ..Self::default()
+        };
+        *self == nothing
+    }
+}
+
 impl Body for UserClaims {
     const KIND: &'static str = "user";
     const ISSUERS: &'static str = "A";

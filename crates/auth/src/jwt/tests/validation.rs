@@ -1,0 +1,176 @@
+//! Which claims make a JWT invalid, and which are only ignored. The texts are those of nats-server 2.15.1.
+
+use super::*;
+
+fn issues(nats: Value) -> String {
+    let added = World::new(json!({})).add(&key(KeyPairType::Account, 6), nats);
+    added.err().unwrap_or_default().join("; ")
+}
+
+/// The service `a`, with `fields` put over that.
+fn entry(fields: Value) -> Value {
+    let exporter = key(KeyPairType::Account, 2).public_key();
+    let mut entry = json!({"type": "service", "subject": "a", "account": exporter});
+    entry
+        .as_object_mut()
+        .unwrap()
+        .extend(fields.as_object().unwrap().clone());
+    entry
+}
+
+/// Checks that `found` has the text `wanted`, or is empty if that is.
+fn assert_issue(found: &str, wanted: &str) {
+    assert!(
+        found.contains(wanted) && found.is_empty() == wanted.is_empty(),
+        "{found:?} for {wanted:?}"
+    );
+}
+
+#[test]
+fn exports_are_validated() {
+    let latency = |results: &str| json!({"sampling": "HEADERS", "results": results});
+    for (fields, wanted) in [
+        (json!({"subject": "a.>.b", "info_url": "https://example.com"}), ""),
+        (json!({"service_latency": latency("r")}), ""),
+        (
+            json!({"service_latency": latency("r.*")}),
+            "can not contain wildcards",
+        ),
+        (
+            json!({"type": "stream", "service_latency": latency("r")}),
+            "only permitted for services",
+        ),
+        (
+            json!({"type": "stream", "response_type": "Stream"}),
+            "for stream: \"Stream\"",
+        ),
+        (
+            json!({"type": "stream", "allow_trace": true}),
+            "only valid for service export",
+        ),
+        (
+            json!({"type": "stream", "response_threshold": 1}),
+            "only valid for services",
+        ),
+        (json!({"response_threshold": -1}), "negative response threshold"),
+        (
+            json!({"account_token_position": 1}),
+            "only be used with wildcard subjects",
+        ),
+        (
+            json!({"subject": "a.*", "account_token_position": 1}),
+            "must match a *",
+        ),
+        (
+            json!({"subject": "a.*", "account_token_position": 3}),
+            "exceeds length",
+        ),
+        (json!({"info_url": "example.com"}), "no hostname or scheme"),
+    ] {
+        assert_issue(&issues(json!({"exports": [entry(fields)]})), wanted);
+    }
+}
+
+#[test]
+fn imports_are_validated() {
+    let [exporter, importer, stranger] = [2, 6, 7].map(|seed| key(KeyPairType::Account, seed));
+    let activated = |by: &KeyPair, to: &KeyPair, subject: &str, kind: &str| {
+        let nats = json!({"subject": subject, "kind": kind});
+        json!({"token": token(by, &to.public_key(), "activation", nats, json!({"exp": 1}))})
+    };
+    for (fields, wanted) in [
+        (activated(&exporter, &importer, "*", "service"), ""),
+        (
+            activated(&stranger, &importer, "a", "service"),
+            "doesn't match account for import",
+        ),
+        (
+            activated(&exporter, &stranger, "a", "service"),
+            "it is being included in",
+        ),
+        (
+            activated(&exporter, &importer, "b", "service"),
+            "import subject \"b\" doesn't match",
+        ),
+        (
+            activated(&exporter, &importer, "a", "stream"),
+            "mismatch between token import type",
+        ),
+        (json!({"token": "junk"}), "invalid activation token"),
+        (json!({"subject": "a.*.*.>", "local_subject": "$KV.$2.$1.>"}), ""),
+        (
+            json!({"subject": "a.>", "local_subject": "b"}),
+            "end or not end in >",
+        ),
+        (
+            json!({"subject": "a.*", "local_subject": "b"}),
+            "does not contain enough",
+        ),
+        (json!({"subject": "a.*", "local_subject": "b.$2"}), "Reference $2"),
+        (
+            json!({"to": "b", "local_subject": "c"}),
+            "Local Subject replaces To",
+        ),
+        (
+            json!({"type": "stream", "share": true}),
+            "only valid for services",
+        ),
+        (json!({"allow_trace": true}), "only valid for stream import"),
+        (json!({"account": ""}), "is not specified"),
+    ] {
+        assert_issue(&issues(json!({"imports": [entry(fields)]})), wanted);
+    }
+    for (fields, wanted) in [
+        (
+            json!({"subject": "b.*", "local_subject": "$1"}),
+            "overlapping subject namespace",
+        ),
+        (json!({"account": stranger.public_key()}), ""),
+        (json!({"type": "stream"}), ""),
+    ] {
+        assert_issue(
+            &issues(json!({"imports": [entry(json!({})), entry(fields)]})),
+            wanted,
+        );
+    }
+}
+
+#[test]
+fn an_account_works_without_its_wrong_mapping() {
+    let world = World::new(json!({"mappings": {"a.*": [{"subject": "b.$2"}], "c": [{"subject": "d"}]}}));
+    let tenant = world.user(json!({})).unwrap().tenant;
+    assert_eq!(
+        (tenant.mappings().len(), tenant.claims.mapping_errors().len()),
+        (1, 1)
+    );
+}
+
+#[test]
+fn a_permission_that_matches_nothing_allows_nothing() {
+    let world = World::new(json!({}));
+    let admission = world.user(json!({"pub": {"allow": ["a.>.b"]}})).unwrap();
+    assert!(!admission.identity.permissions.unwrap().can_publish(b"a.x.b"));
+    for entry in ["a..b", "a q", ""] {
+        let refused = world.user(json!({"pub": {"deny": [entry]}}));
+        assert!(matches!(refused, Err(Refusal::Invalid(_))), "{entry}");
+    }
+}
+
+#[test]
+fn a_token_position_replaces_the_activation() {
+    let export = entry(json!({"subject": "a.*", "token_req": true, "account_token_position": 2}));
+    let mut world = World::new(json!({"exports": [export]}));
+    let importer = key(KeyPairType::Account, 6);
+    let own = format!("a.{}", importer.public_key());
+    let imports = [own.as_str(), "a.other"].map(|subject| entry(json!({"subject": subject})));
+    world.add(&importer, json!({"imports": imports})).unwrap();
+    let (links, _) = Links::gather(&world.trust.drafts(NOW).drafts);
+    let services = &links.of(&importer.public_key()).unwrap().services;
+    assert_eq!(
+        services
+            .iter()
+            .map(|service| &service.subject)
+            .collect::<Vec<_>>(),
+        [&own]
+    );
+}

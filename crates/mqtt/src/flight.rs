@@ -74,6 +74,18 @@ impl Flights {
         Some(id)
     }
 
+    /// Whether the message at `origin` was sent and is not acknowledged yet.
+    #[must_use]
+    pub fn contains(&self, origin: Origin) -> bool {
+        self.ids.contains_key(&origin)
+    }
+
+    /// Number of messages that wait for a PUBACK or PUBREC.
+    #[must_use]
+    pub fn unacknowledged(&self) -> usize {
+        self.ids.len()
+    }
+
     /// The client has a message with QoS 1. Gives where to acknowledge it.
     pub fn acknowledged(&mut self, id: u16) -> Option<Box<[u8]>> {
         self.take_sent(id, QoS::AtLeastOnce)

@@ -98,8 +98,10 @@ pub fn flags_qos(flags: u8) -> QoS {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Session {
     /// The server that wrote it.
+    #[serde(default)]
     pub origin: String,
     /// The client id.
+    #[serde(default)]
     pub id: String,
     /// Whether it ends with its connection.
     #[serde(default, skip_serializing_if = "is_false")]

@@ -68,6 +68,15 @@ pub enum ServerError {
         /// The subscription id.
         sid: Vec<u8>,
     },
+    /// Queue subscription taken away by a changed configuration.
+    QueueSubscriptionRevoked {
+        /// The subject.
+        subject: Box<[u8]>,
+        /// The queue group.
+        queue: Box<[u8]>,
+        /// The subscription id.
+        sid: Box<[u8]>,
+    },
     /// More tokens than `max_subscription_tokens`.
     SubscribeTooManyTokens {
         /// The subject.
@@ -124,6 +133,14 @@ impl ServerError {
                     quote(sid)
                 )
             }
+            Self::QueueSubscriptionRevoked { subject, queue, sid } => {
+                format!(
+                    "Permissions Violation for Subscription to {} using queue {} (sid {})",
+                    quote(subject),
+                    quote(queue),
+                    quote(sid)
+                )
+            }
             Self::SubscribeTooManyTokens { subject } => {
                 format!(
                     "Permissions Violation for Subscription to {}, too many tokens",
@@ -146,6 +163,7 @@ impl ServerError {
                 | Self::PublishReplyDenied { .. }
                 | Self::SubscribeDenied { .. }
                 | Self::SubscriptionRevoked { .. }
+                | Self::QueueSubscriptionRevoked { .. }
                 | Self::SubscribeTooManyTokens { .. }
         )
     }

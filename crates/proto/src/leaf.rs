@@ -91,6 +91,10 @@ pub struct LeafInfo {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_queue_permissions: bool,
+    /// Set by Natterjack if leaf nodes can join its JetStream; in the answer to `CONNECT`, if this one does.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub nj_extends: bool,
     /// Whether it answers `CONNECT` with another `INFO`.
     #[serde(skip_serializing_if = "is_default")]
     pub info_on_connect: bool,
@@ -209,6 +213,10 @@ pub struct LeafConnect {
     /// Name of a cluster whose gateway came to the wrong port.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
+    /// Set by Natterjack to join the hub's JetStream.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub nj_extends: bool,
 }
 
 impl std::fmt::Debug for LeafConnect {

@@ -69,7 +69,7 @@ fn read<'a>(fields: &mut Fields<'a>, id: &mut &'a [u8]) -> Result<Connect<'a>, P
         b"MQIsdp" => return Err(PacketError::OldProtocol(Quoted::new(b"MQIsdp"))),
         other => return Err(PacketError::Protocol(Quoted::new(other))),
     }
-    let version = fields.byte("protocol version")?;
+    let version = fields.byte("protocol level")?;
     if version != 4 {
         return Err(PacketError::Version(version));
     }

@@ -9,6 +9,8 @@ use sha1::{Digest as _, Sha1};
 
 /// More headers than browsers and proxies send together.
 pub(super) const HEADERS_MAX: usize = 128;
+/// Headers of a request, at most. A proxy may give each cookie a header of its own.
+const REQUEST_HEADERS_MAX: usize = 4096;
 /// Put behind the key of a client, as RFC 6455 says.
 const SALT: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Bytes of a key.
@@ -124,7 +126,8 @@ impl<'a> Request<'a> {
     /// # Errors
     /// [`Refusal`]; nothing that follows can be read then.
     pub fn read(input: &'a [u8]) -> Result<Option<Self>, Refusal> {
-        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+        let lines = input.split(|byte| *byte == b'\n').take(REQUEST_HEADERS_MAX);
+        let mut headers = vec![EMPTY_HEADER; lines.count()];
         let mut request = httparse::Request::new(&mut headers);
         let len = match request.parse(input) {
             Ok(httparse::Status::Complete(len)) => len,
@@ -157,12 +160,17 @@ impl<'a> Request<'a> {
         self.texts(name).next()
     }
 
-    fn texts(&self, name: &str) -> impl Iterator<Item = &'a str> {
+    fn values(&self, name: &str) -> impl Iterator<Item = &'a [u8]> {
         let found = self
             .headers
             .iter()
             .filter(move |(n, _)| n.eq_ignore_ascii_case(name));
-        found.filter_map(|(_, value)| std::str::from_utf8(value).ok().map(str::trim))
+        found.map(|(_, value)| *value)
+    }
+
+    fn texts(&self, name: &str) -> impl Iterator<Item = &'a str> {
+        self.values(name)
+            .filter_map(|value| std::str::from_utf8(value).ok().map(str::trim))
     }
 
     /// Whether one of the headers called `name` lists `word`.
@@ -174,8 +182,11 @@ impl<'a> Request<'a> {
     /// The cookie called `name`; of several the last, as in nats-server.
     #[must_use]
     pub fn cookie(&self, name: &str) -> Option<&'a str> {
-        let pairs = self.texts("Cookie").flat_map(|value| value.split(';'));
-        let pairs = pairs.filter_map(|pair| pair.trim().split_once('='));
+        // Other applications' cookies need not be UTF-8.
+        let pairs = self
+            .values("Cookie")
+            .flat_map(|value| value.split(|byte| *byte == b';'));
+        let pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='));
         let (_, value) = pairs.filter(|(key, _)| *key == name).last()?;
         Some(
             value
@@ -197,14 +208,22 @@ impl<'a> Request<'a> {
         has_body || self.is_old() || self.lists("Connection", "close")
     }
 
-    /// Whether the client can take compressed messages.
+    /// Whether the client can take compressed messages. An offer that limits the server's window is declined, since such a
+    /// client may be unable to read them.
     #[must_use]
     pub fn offers_compression(&self) -> bool {
-        let offers = self
+        let mut offers = self
             .texts("Sec-WebSocket-Extensions")
             .flat_map(|value| value.split(','));
-        let mut names = offers.filter_map(|offer| offer.split(';').next());
-        names.any(|name| name.trim().eq_ignore_ascii_case(EXTENSION))
+        offers.any(|offer| {
+            let mut names = offer
+                .split(';')
+                .map(|part| part.split('=').next().unwrap_or(part).trim());
+            names
+                .next()
+                .is_some_and(|name| name.eq_ignore_ascii_case(EXTENSION))
+                && !names.any(|name| name.eq_ignore_ascii_case("server_max_window_bits"))
+        })
     }
 
     /// Whether the client wants to send its frames without masks.

@@ -235,14 +235,25 @@ impl Mapping {
         }
     }
 
-    /// The subject a message goes to instead of `subject`; `None` keeps it.
-    pub fn apply(&self, subject: &[u8], cluster: &str, random: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
-        // Destinations for this cluster replace the general ones.
+    /// Whether messages that the weights leave over are dropped in `cluster`, because the source is a destination too.
+    #[must_use]
+    pub fn drops_rest(&self, cluster: &str) -> bool {
+        self.destinations_in(cluster)
+            .any(|w| *w.transform.destination == *self.source)
+    }
+
+    /// Destinations for `cluster` replace the general ones.
+    fn destinations_in<'a>(&'a self, cluster: &'a str) -> impl Iterator<Item = &'a Weighted> {
         let own = !cluster.is_empty() && self.destinations.iter().any(|w| w.cluster == cluster);
         let wanted = if own { cluster } else { "" };
+        self.destinations.iter().filter(move |w| w.cluster == wanted)
+    }
+
+    /// The subject a message goes to instead of `subject`; `None` keeps it, unless [`Self::drops_rest`].
+    pub fn apply(&self, subject: &[u8], cluster: &str, random: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
         let draw = random() % 100;
         let mut below = 0;
-        for weighted in self.destinations.iter().filter(|w| w.cluster == wanted) {
+        for weighted in self.destinations_in(cluster) {
             below += u64::from(weighted.weight);
             if draw < below {
                 return weighted.transform.apply(subject, random);

@@ -11,6 +11,24 @@ use crate::options::Options;
 #[error("{0}")]
 pub struct StartError(pub String);
 
+/// Why `text` is neither `host` nor `host:port`. An IPv6 host needs brackets.
+pub(crate) fn address_fault(text: &str) -> Option<&'static str> {
+    let (host, rest) = match text.strip_prefix('[').map(|inner| inner.split_once(']')) {
+        Some(None) => return Some("missing ']' in address"),
+        Some(Some(parts)) => parts,
+        None => text.split_at(text.find(':').unwrap_or(text.len())),
+    };
+    if host.contains(['[', ']']) {
+        return Some("unexpected bracket in address");
+    }
+    match rest.strip_prefix(':') {
+        None if rest.is_empty() => None,
+        Some(port) if port.contains(':') => Some("too many colons in address"),
+        Some(port) if port.trim().parse::<i64>().is_ok() => None,
+        _ => Some("invalid port"),
+    }
+}
+
 /// Checks that a domain is one token of a subject.
 fn domain(name: &str) -> Result<(), StartError> {
     let derived = format!("$JS.{name}.API.>");
@@ -28,11 +46,14 @@ fn domain(name: &str) -> Result<(), StartError> {
 }
 
 /// Checks the accounts of `default_domains`: each exists, has no JetStream of its own, and is not the system account.
-fn default_domains(options: &Options) -> Result<(), StartError> {
+fn default_domains(options: &Options, has_operators: bool) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     let domains = &options.default_domains;
     for (name, domain) in domains.iter().filter(|(name, _)| *name != "$G") {
         let Some(account) = options.accounts.iter().find(|a| a.name == *name) else {
+            if has_operators {
+                continue;
+            }
             let name = quoted(name);
             return fail(format!(
                 "in non operator mode, `default_js_domain` references non existing account {name}"
@@ -105,6 +126,11 @@ fn logins(options: &Options) -> Result<(), StartError> {
 /// # Errors
 /// [`StartError`] with the first text.
 pub fn check(options: &Options) -> Result<(), StartError> {
+    check_in_mode(options, false)
+}
+
+/// The same; with operators, accounts may be pushed after the start.
+pub(crate) fn check_in_mode(options: &Options, has_operators: bool) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     let limits = &options.limits;
     let shown = |ns: u64| Nanos(i64::try_from(ns).unwrap_or(i64::MAX));
@@ -125,7 +151,7 @@ pub fn check(options: &Options) -> Result<(), StartError> {
         return fail("server name cannot contain spaces".into());
     }
     logins(options)?;
-    default_domains(options)?;
+    default_domains(options, has_operators)?;
     domain(&options.jetstream.domain)?;
     if let Some(first) = options.unsupported.first() {
         return fail(format!(

@@ -11,7 +11,7 @@ const PORT: u16 = 6222;
 /// Connections to each other server unless configured otherwise.
 const POOL: usize = 3;
 /// A route is pinged at least this often, whatever is configured, nanoseconds.
-pub(crate) const PING_INTERVAL_NS_MAX: u64 = 30 * SECOND_NS;
+pub const PING_INTERVAL_NS_MAX: u64 = 30 * SECOND_NS;
 
 /// Address of another server's port for routes.
 #[derive(Debug, Clone, PartialEq, Eq)]

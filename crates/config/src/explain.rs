@@ -118,6 +118,7 @@ pub fn explain(text: &str, file: &str, source: &mut dyn Source, flags: &Flags) -
         explain_section(&mut lines, section, &tree, flags);
     }
     explain_section(&mut lines, &presentation::TOP, &tree, flags);
+    explain_section(&mut lines, &presentation::SYSLOG, &tree, flags);
     explain_section(&mut lines, &tls::TOP, &tree, flags);
     explain_section(&mut lines, &tls::BLOCK, &tree, flags);
     explain_section(&mut lines, &operator::TOP, &tree, flags);

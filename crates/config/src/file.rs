@@ -54,6 +54,7 @@ pub(crate) struct Sections {
     pub(crate) operators: OperatorMode,
     pub(crate) logins: Logins,
     pub(crate) presentation: Presentation,
+    pub(crate) remarks: Vec<String>,
 }
 
 /// As [`load`], with the sections that [`Options`] have no place for.
@@ -107,8 +108,10 @@ pub(crate) fn read(
         tls::TOP.read(name, value, &mut sections.encryption, &mut findings);
         operator::TOP.read(name, value, &mut sections.operators, &mut findings);
         presentation::TOP.read(name, value, &mut sections.presentation, &mut findings);
+        presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut findings);
     }
     options.unsupported = findings.unsupported;
+    sections.remarks = findings.remarks;
     if findings.errors.is_empty() {
         let loaded = Loaded {
             options,

@@ -5,6 +5,7 @@ mod usage;
 pub use usage::USAGE;
 
 use crate::cluster::{Cluster, RouteUrl};
+use crate::known::no_profiler;
 use crate::options::Options;
 use crate::settings::Settings;
 use crate::tls::{KeyPair, Tls};
@@ -114,8 +115,9 @@ enum Id {
     TlsCert,
     TlsKey,
     TlsCaCert,
-    /// Known in nats-server, its feature is to come.
-    Later,
+    Syslog,
+    RemoteSyslog,
+    Profile,
 }
 
 struct Flag {
@@ -172,8 +174,8 @@ const FLAGS: &[Flag] = &[
     switch(&["help_tls"], Id::HelpTls),
     switch(&["explain-config", "explain_config"], Id::Explain),
     value(&["ms", "https_port"], Id::HttpsPort),
-    switch(&["s", "syslog"], Id::Later),
-    value(&["r", "remote_syslog"], Id::Later),
+    switch(&["s", "syslog"], Id::Syslog),
+    value(&["r", "remote_syslog"], Id::RemoteSyslog),
     switch(&["tls"], Id::Tls),
     switch(&["tlsverify"], Id::TlsVerify),
     value(&["tlscert"], Id::TlsCert),
@@ -185,7 +187,7 @@ const FLAGS: &[Flag] = &[
     switch(&["no_advertise"], Id::NoAdvertise),
     value(&["cluster_advertise"], Id::ClusterAdvertise),
     value(&["connect_retries"], Id::ConnectRetries),
-    value(&["profile"], Id::Later),
+    value(&["profile"], Id::Profile),
 ];
 
 /// Reads the command line without the program's name.
@@ -240,7 +242,13 @@ fn check_value(flag: &Flag, name: &str, value: &str) -> Result<(), String> {
     }
     let numeric = matches!(
         flag.id,
-        Id::Port | Id::HttpPort | Id::HttpsPort | Id::LogSizeLimit | Id::MaxTracedMsgLen | Id::ConnectRetries
+        Id::Port
+            | Id::HttpPort
+            | Id::HttpsPort
+            | Id::LogSizeLimit
+            | Id::MaxTracedMsgLen
+            | Id::ConnectRetries
+            | Id::Profile
     );
     if numeric && value.parse::<i64>().is_err() {
         return Err(format!("invalid value {value:?} for flag -{name}: parse error"));
@@ -348,18 +356,6 @@ fn finish(mut flags: Flags) -> Command {
         }
         return Command::Check(Box::new(flags));
     }
-    if flags
-        .values
-        .iter()
-        .any(|(id, value)| *id == Id::Later && !matches!(value.as_str(), "" | "0" | "false"))
-    {
-        let text = "syslog and profiling flags are not supported by this version of natterjack";
-        return Command::Refused {
-            text: text.into(),
-            usage: false,
-            status: 1,
-        };
-    }
     Command::Run(Box::new(flags))
 }
 
@@ -396,6 +392,8 @@ impl Flags {
             "client_advertise" => &[Id::ClientAdvertise],
             "ports_file_dir" => &[Id::PortsFileDir],
             "log_file" => &[Id::Log],
+            "syslog" => &[Id::Syslog],
+            "remote_syslog" => &[Id::RemoteSyslog],
             "logtime" => &[Id::Logtime],
             "logtime_utc" => &[Id::LogtimeUtc],
             "log_size_limit" => &[Id::LogSizeLimit],
@@ -421,15 +419,16 @@ impl Flags {
         for (id, value) in &self.values {
             let on = parse_bool(value).unwrap_or(false);
             let log = &mut options.logging;
+            let path = || Some(value.clone()).filter(|path| !path.is_empty());
             match id {
                 Id::Addr => options.host.clone_from(value),
                 Id::Port => options.port = port(value),
                 Id::Name => options.server_name.clone_from(value),
-                Id::Pid => options.pid_file = Some(value.clone()),
+                Id::Pid => options.pid_file = path(),
                 Id::HttpPort => options.http_port = port(value),
                 Id::ClientAdvertise => options.client_advertise.clone_from(value),
-                Id::PortsFileDir => options.ports_file_dir = Some(value.clone()),
-                Id::Log => log.file = Some(value.clone()),
+                Id::PortsFileDir => options.ports_file_dir = path(),
+                Id::Log => log.file = path(),
                 Id::Logtime => log.time = on,
                 Id::LogtimeUtc => log.time_utc = on,
                 Id::LogSizeLimit => log.size_limit_bytes = value.parse().unwrap_or(0),
@@ -445,7 +444,7 @@ impl Flags {
                 Id::Pass => options.authorization.password = Some(value.clone()),
                 Id::Auth => options.authorization.token = Some(value.clone()),
                 Id::Config | Id::Check | Id::Signal | Id::Version | Id::Help | Id::HelpTls => {}
-                Id::Explain | Id::Later => {}
+                Id::Explain => {}
                 // Options have no place for these: see `apply_to`.
                 Id::HttpsPort
                 | Id::Tls
@@ -458,7 +457,10 @@ impl Flags {
                 | Id::ClusterName
                 | Id::NoAdvertise
                 | Id::ClusterAdvertise
-                | Id::ConnectRetries => {}
+                | Id::ConnectRetries
+                | Id::Syslog
+                | Id::RemoteSyslog
+                | Id::Profile => {}
             }
         }
     }
@@ -492,6 +494,9 @@ impl Flags {
                     .advertise
                     .clone_from(value),
                 Id::HttpsPort => settings.encryption.https_port = port(value),
+                Id::Syslog => settings.presentation.syslog = on,
+                Id::RemoteSyslog => settings.presentation.remote_syslog.clone_from(value),
+                Id::Profile if port(value) != 0 => settings.remarks.push(no_profiler("--profile")),
                 Id::ConnectRetries => {
                     let retries = value.parse().unwrap_or(0);
                     settings.cluster.get_or_insert_default().connect_retries = retries;
@@ -552,6 +557,9 @@ fn listen(text: &str, cluster: &mut Cluster) -> Result<(), String> {
     cluster.port = if free { -1 } else { url.port.into() };
     cluster.host = url.host;
     if url.user.is_some() {
+        if url.password.is_none() {
+            return Err("expected cluster password to be set".into());
+        }
         (cluster.user, cluster.password) = (url.user, url.password);
     }
     Ok(())

@@ -1,62 +1,62 @@
-//! Names of keys whose features are not here yet, so that a misspelt one is still an error. Names only.
+//! Names of top-level keys that are read elsewhere or ignored, so that a misspelt one is still an error. Names only.
 
 use natterjack_conf::Value;
 
 use crate::table::{asks, cluster};
 use crate::walk::Findings;
 
-/// A feature to come: its name, and its top-level keys.
-type Feature = (&'static str, &'static [&'static str]);
-
 /// Keys that [`crate::Settings`] have a place for, and [`crate::Options`] have not.
-pub(crate) const READ_APART: &str = "";
-
-/// Features to come.
-pub(crate) const FEATURES: &[Feature] = &[
-    (
-        READ_APART,
-        &[
-            "tls",
-            "https",
-            "https_port",
-            "allow_non_tls",
-            "ocsp",
-            "ocsp_cache",
-            "cluster",
-            "gateway",
-            "leafnodes",
-            "leaf",
-            "proxies",
-            "websocket",
-            "ws",
-            "mqtt",
-            "default_sentinel",
-            "trusted",
-            "trusted_keys",
-            "operator",
-            "operators",
-            "root",
-            "roots",
-            "root_operator",
-            "root_operators",
-            "resolver",
-            "account_resolver",
-            "accounts_resolver",
-            "resolver_preload",
-            "resolver_pinned_accounts",
-            "resolver_tls",
-            "log_format",
-            "http_console",
-            "http_console_messages",
-        ],
-    ),
-    ("System log", &["syslog", "remote_syslog"]),
-    ("Profiling", &["prof_port", "prof_block_rate"]),
+const READ_APART: &[&str] = &[
+    "tls",
+    "https",
+    "https_port",
+    "allow_non_tls",
+    "ocsp",
+    "ocsp_cache",
+    "cluster",
+    "gateway",
+    "leafnodes",
+    "leaf",
+    "proxies",
+    "websocket",
+    "ws",
+    "mqtt",
+    "default_sentinel",
+    "trusted",
+    "trusted_keys",
+    "operator",
+    "operators",
+    "root",
+    "roots",
+    "root_operator",
+    "root_operators",
+    "resolver",
+    "account_resolver",
+    "accounts_resolver",
+    "resolver_preload",
+    "resolver_pinned_accounts",
+    "resolver_tls",
+    "log_format",
+    "http_console",
+    "http_console_messages",
+    "syslog",
+    "remote_syslog",
 ];
 
-/// Sets `key` aside if its feature is to come; `false` if no such key exists. Switches that are off ask for nothing.
+/// The warning about a key or flag of Go's profiler.
+pub(crate) fn no_profiler(name: &str) -> String {
+    format!("{name:?} is ignored: there is no Go profiler")
+}
+
+/// Sets `key` aside if options have no place for it; `false` if no such key exists. Switches that are off ask for nothing.
 pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool {
-    if !FEATURES.iter().any(|(_, keys)| keys.contains(&key)) {
+    if matches!(key, "prof_port" | "prof_block_rate") {
+        if asks(value) {
+            findings.remark(value, &no_profiler(key));
+        }
+        return true;
+    }
+    if !READ_APART.contains(&key) {
         return false;
     }
     // Checked here, not where the block is read, to report errors in the order of the top-level keys.
@@ -67,7 +67,7 @@ pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool
             }
         }
     }
-    if asks(value) {
+    if asks(value) && !(key == "remote_syslog" && value.as_text() == Some("")) {
         findings.not_yet(key, value);
     }
     true

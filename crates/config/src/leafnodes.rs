@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use natterjack_auth::{GLOBAL_ACCOUNT, User};
 
 use crate::check::StartError;
-use crate::cluster::RouteUrl;
+use crate::cluster::{Compression, RouteUrl};
 use crate::options::{Options, Secret};
 pub use crate::reload::Hubs;
 use crate::reload::leafnode_changes;
@@ -31,7 +31,7 @@ pub struct LeafNodes {
     pub port: i32,
     /// Advertised host and port of leaf nodes.
     pub advertise: String,
-    /// Whether leaf nodes are not told where the servers of the cluster are.
+    /// Whether this server's address is kept from leaf nodes.
     pub no_advertise: bool,
     /// The only user that leaf nodes log in as.
     pub user: Option<User>,
@@ -113,7 +113,7 @@ pub struct Remote {
     pub no_randomize: bool,
     /// Whether the addresses of other servers that the hub sends are ignored.
     pub ignore_discovered: bool,
-    /// Compression; empty is that of all leaf nodes.
+    /// Compression; empty is `s2_auto`.
     pub compression: String,
     /// How long the hub may take to send its `INFO`, nanoseconds.
     pub first_info_timeout_ns: u64,
@@ -198,16 +198,25 @@ impl Remote {
         }
     }
 
-    /// Whether `other` connects the same account to the same URLs.
-    pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
-        self.urls == other.urls && self.local_account() == other.local_account()
+    /// Whether `other` connects the same account to the same URLs with the same login. This identifies a remote across
+    /// reloads, and no two of a configuration may be the same.
+    #[must_use]
+    pub fn is_same_hub(&self, other: &Self) -> bool {
+        self.urls == other.urls
+            && self.local_account() == other.local_account()
+            && (&self.credentials, &self.nkey) == (&other.credentials, &other.nkey)
     }
 
     /// Names it as nats-server's log does.
     #[must_use]
     pub fn named(&self) -> String {
         let urls: Vec<_> = self.urls.iter().map(Self::shown).collect();
-        format!("urls={urls:?}, account={:?}", self.local_account())
+        let login = match (self.credentials.as_str(), &self.nkey) {
+            ("", None) => String::new(),
+            ("", Some(_)) => ", nkey=\"[REDACTED]\"".to_owned(),
+            (file, _) => format!(", credentials={file:?}"),
+        };
+        format!("urls={urls:?}, account={:?}{login}", self.local_account())
     }
 
     /// A URL without its login.
@@ -325,15 +334,17 @@ impl LeafNodes {
         if self.port > i32::from(u16::MAX) || self.port < -1 {
             return fail(format!("leafnodes: invalid port {}", self.port));
         }
+        let modes = self.remotes.iter().map(|remote| &remote.compression);
+        let mut modes = modes.chain([&self.compression]);
+        if let Some(mode) = modes.find(|mode| Compression::parse(mode).is_none()) {
+            return fail(format!("unsupported compression mode {mode:?}"));
+        }
         self.check_duplicates()
     }
 
     fn check_duplicates(&self) -> Result<(), StartError> {
         for (at, remote) in self.remotes.iter().enumerate() {
-            if self.remotes[..at]
-                .iter()
-                .any(|other| remote.is_duplicate_of(other))
-            {
+            if self.remotes[..at].iter().any(|other| remote.is_same_hub(other)) {
                 return Err(StartError(format!("duplicate remote {}", remote.named())));
             }
         }

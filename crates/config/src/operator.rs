@@ -223,22 +223,19 @@ impl Settings {
             let system = Some(self.options.system_account.clone()).filter(|name| !name.is_empty());
             trust = trust.pinned(self.operators.pinned_accounts.iter().cloned().chain(system));
         }
-        trust = trust.with_sentinel(self.operators.default_sentinel.clone());
-        for (key, token) in &self.operators.preload {
-            let admitted = trust.admit(key, token).and_then(|()| {
-                let claims = trust.tenant(key).map(|tenant| &tenant.claims);
-                match claims.and_then(|claims| claims.untimely(now_s)) {
-                    Some(why) => Err(vec![why.to_owned()]),
-                    None => Ok(()),
-                }
-            });
-            if let Err(issues) = admitted {
-                self.remarks
-                    .push(format!("Account [{key}] has validation issues:"));
-                self.remarks
-                    .extend(issues.into_iter().map(|issue| format!("  - {issue}")));
-            }
+        trust = trust
+            .with_sentinel(self.operators.default_sentinel.clone())
+            .with_system_account(&self.options.system_account);
+        if self
+            .operators
+            .resolver
+            .as_ref()
+            .and_then(Resolver::folder)
+            .is_some()
+        {
+            trust = trust.with_provisional_account(&self.options.system_account);
         }
+        self.admit_preloaded(&mut trust, now_s);
         let system = &self.options.system_account;
         let is_needed = !["", "$SYS", "$G"].contains(&system.as_str());
         let may_come = self.operators.resolver.as_ref().is_some_and(Resolver::is_growing);
@@ -252,6 +249,29 @@ impl Settings {
         }
         self.take_on(Arc::new(trust), now_s);
         Ok(())
+    }
+
+    /// Adds the accounts of `resolver_preload` to `trust`, with remarks on those that are not valid.
+    fn admit_preloaded(&mut self, trust: &mut Trust, now_s: i64) {
+        for (key, token) in &self.operators.preload {
+            let admitted = trust.admit(key, token).and_then(|()| {
+                let claims = trust.tenant(key).map(|tenant| &tenant.claims);
+                let skipped = claims.into_iter().flat_map(Claims::mapping_errors);
+                self.remarks.extend(
+                    skipped.map(|error| format!("Error adding subject mapping for account [{key}]: {error}")),
+                );
+                match claims.and_then(|claims| claims.untimely(now_s)) {
+                    Some(why) => Err(vec![why.to_owned()]),
+                    None => Ok(()),
+                }
+            });
+            if let Err(issues) = admitted {
+                self.remarks
+                    .push(format!("Account [{key}] has validation issues:"));
+                self.remarks
+                    .extend(issues.into_iter().map(|issue| format!("  - {issue}")));
+            }
+        }
     }
 
     /// Replaces the accounts of the options by those of `trust`.
@@ -281,7 +301,8 @@ fn account(tenant: &Tenant) -> Account {
     let most = |limit: i64| u64::try_from(limit).ok();
     let streams = match limits.tiers.values().find(|tier| tier.is_on()) {
         Some(tier) => Some(jetstream(tier)),
-        None => limits.jetstream.is_on().then(|| jetstream(&limits.jetstream)),
+        // Tiers replace the flat limits.
+        None => (limits.tiers.is_empty() && limits.jetstream.is_on()).then(|| jetstream(&limits.jetstream)),
     };
     Account {
         name: tenant.claims.subject.clone(),
@@ -310,8 +331,8 @@ pub fn jetstream(limits: &JetStreamLimits) -> AccountJetStream {
     AccountJetStream {
         max_memory_bytes: limits.memory,
         max_store_bytes: limits.disk,
-        max_streams: positive(limits.streams),
-        max_consumers: positive(limits.consumers),
+        max_streams: limits.streams,
+        max_consumers: limits.consumers,
         max_bytes_required: limits.max_bytes_required,
         memory_max_stream_bytes: positive(limits.memory_max_stream),
         disk_max_stream_bytes: positive(limits.disk_max_stream),

@@ -1,10 +1,27 @@
-//! How the server shows itself where nats-server has no option: the form of log lines, and the console. Reads no file.
+//! Settings of the log and the console that [`crate::Options`] have no place for. Reads no file.
 
-use crate::table::presentation::TOP;
+use crate::table::presentation::{SYSLOG, TOP};
 
-/// Form of the log, and what the console shows.
+/// Where a syslog daemon listens.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SyslogAddress {
+    /// The socket of this machine's daemon.
+    Local,
+    /// `host:port` for datagrams.
+    Udp(String),
+    /// `host:port` for a stream.
+    Tcp(String),
+    /// The path of a socket.
+    Unix(String),
+}
+
+/// Form of the log, syslog, and what the console shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a switch of its own in the configuration"
+)]
 pub struct Presentation {
     /// Write each log line as a JSON object.
     pub json_log: bool,
@@ -12,6 +29,8 @@ pub struct Presentation {
     pub console: bool,
     /// Let users look at messages there.
     pub console_messages: bool,
+    pub(crate) syslog: bool,
+    pub(crate) remote_syslog: String,
 }
 
 impl Default for Presentation {
@@ -20,6 +39,8 @@ impl Default for Presentation {
             json_log: false,
             console: true,
             console_messages: false,
+            syslog: false,
+            remote_syslog: String::new(),
         }
     }
 }
@@ -28,7 +49,25 @@ impl Presentation {
     /// Lists the changes of a reload to `new`, as lines for the log.
     #[must_use]
     pub fn changes(&self, new: &Self) -> Vec<String> {
-        let keys = TOP.keys.iter();
+        let keys = TOP.keys.iter().chain(SYSLOG.keys);
         keys.filter_map(|key| key.reload.line(self, new)).collect()
+    }
+
+    /// The syslog daemon to log to, if any. `remote_syslog` wins over `syslog`.
+    ///
+    /// # Errors
+    /// `remote_syslog` is not a `udp`, `tcp` or `unix` URL.
+    pub fn syslog_address(&self) -> Result<Option<SyslogAddress>, String> {
+        if self.remote_syslog.is_empty() {
+            return Ok(self.syslog.then_some(SyslogAddress::Local));
+        }
+        let (scheme, rest) = self.remote_syslog.split_once("://").unwrap_or_default();
+        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        Ok(Some(match scheme.to_lowercase().as_str() {
+            "udp" => SyslogAddress::Udp(host.to_owned()),
+            "tcp" => SyslogAddress::Tcp(host.to_owned()),
+            "unix" => SyslogAddress::Unix(path.to_owned()),
+            _ => return Err(format!("remote_syslog: invalid network type: {scheme:?}")),
+        }))
     }
 }

@@ -1,12 +1,13 @@
 //! All settings of a server: its own options and the sections that connect it with others.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use natterjack_auth::account::Links;
 use natterjack_auth::jwt::Trust;
 use natterjack_conf::Source;
 
-use crate::check::{StartError, check};
+use crate::check::{StartError, address_fault, check_in_mode};
 use crate::cluster::{Cluster, Compression};
 use crate::file;
 use crate::gateways::Gateways;
@@ -20,7 +21,7 @@ use crate::tls::Encryption;
 use crate::websocket::WebSocket;
 
 /// Keys that options have no place for, but settings have.
-const TAKEN: [&str; 38] = [
+const TAKEN: [&str; 40] = [
     "authorization.auth_callout",
     "authorization.auth_hook",
     "authorization.proxy_required",
@@ -59,6 +60,8 @@ const TAKEN: [&str; 38] = [
     "log_format",
     "http_console",
     "http_console_messages",
+    "syslog",
+    "remote_syslog",
 ];
 
 /// [`Options`] with what connects a server to others.
@@ -89,7 +92,7 @@ pub struct Settings {
     pub operators: OperatorMode,
     /// Operators and accounts that the server trusts, once [`Settings::trust`] has seen the operators' tokens.
     pub trust: Option<Arc<Trust>>,
-    /// Log lines about accounts whose tokens are partly ignored.
+    /// Log lines about settings and accounts' tokens that are partly ignored.
     pub remarks: Vec<String>,
 }
 
@@ -136,6 +139,7 @@ impl Settings {
         self.encryption = sections.encryption;
         self.operators = sections.operators;
         self.logins = sections.logins;
+        self.remarks.extend(sections.remarks);
         self.presentation = sections.presentation;
         let https_host = std::mem::take(&mut self.encryption.https_host);
         if !https_host.is_empty() {
@@ -158,7 +162,11 @@ impl Settings {
     /// # Errors
     /// [`StartError`] with the first text.
     pub fn check(&self) -> Result<(), StartError> {
-        check(&self.options)?;
+        check_in_mode(&self.options, self.operators.is_on())?;
+        self.check_advertised()?;
+        if self.options.logging.file.is_none() {
+            self.presentation.syslog_address().map_err(StartError)?;
+        }
         if let Some(websocket) = &self.websocket {
             websocket.check(&self.options, self.operators.is_on())?;
         }
@@ -179,6 +187,9 @@ impl Settings {
             return Ok(());
         };
         let fail = |text: &str| Err(StartError(text.to_owned()));
+        if cluster.name.contains(' ') {
+            return fail("cluster name cannot contain spaces");
+        }
         if cluster.port == 0 && !cluster.routes.is_empty() {
             return fail("solicited routes require cluster capabilities, e.g. --cluster");
         }
@@ -192,10 +203,45 @@ impl Settings {
             let mode = &cluster.compression;
             return fail(&format!("unsupported compression mode {mode:?}"));
         }
-        if let Some(name) = cluster.accounts.iter().find(|name| !self.has_account(name)) {
+        if cluster.pool_size == 0 && !cluster.accounts.is_empty() {
+            return fail("pool_size cannot be negative if pinned accounts are specified");
+        }
+        let mut seen = BTreeSet::new();
+        if let Some(name) = cluster.accounts.iter().find(|name| !seen.insert(*name)) {
             return fail(&format!(
-                "account {name:?} of `cluster.accounts` is not configured"
+                "found duplicate account name {name:?} in pinned accounts list"
             ));
+        }
+        Ok(())
+    }
+
+    /// Checks the addresses that clients and other servers are told to connect to.
+    fn check_advertised(&self) -> Result<(), StartError> {
+        let addresses = [
+            ("ClientAdvertise", Some(&self.options.client_advertise)),
+            (
+                "Cluster.Advertise",
+                self.cluster.as_ref().map(|block| &block.advertise),
+            ),
+            (
+                "Gateway.Advertise",
+                self.gateways.as_ref().map(|block| &block.advertise),
+            ),
+            (
+                "LeafNode.Advertise",
+                self.leafnodes.as_ref().map(|block| &block.advertise),
+            ),
+            (
+                "Websocket.Advertise",
+                self.websocket.as_ref().map(|block| &block.advertise),
+            ),
+        ];
+        for (name, address) in addresses {
+            if let Some((address, why)) = address.and_then(|text| Some((text, address_fault(text)?))) {
+                return Err(StartError(format!(
+                    "invalid {name} value of {address}, err=address {address}: {why}"
+                )));
+            }
         }
         Ok(())
     }
@@ -207,12 +253,13 @@ impl Settings {
         } else if cluster.name.is_empty() {
             "jetstream cluster requires `cluster.name` to be set"
         } else {
-            return Ok(());
+            return match self.options.jetstream.extension_hint.to_lowercase().as_str() {
+                "" | "will_extend" | "no_extend" => Ok(()),
+                hint => Err(StartError(format!(
+                    "expected 'no_extend' for string value, got '{hint}'"
+                ))),
+            };
         };
         Err(StartError(text.to_owned()))
-    }
-
-    fn has_account(&self, name: &str) -> bool {
-        name == "$G" || name == "$SYS" || self.options.accounts.iter().any(|account| account.name == name)
     }
 }

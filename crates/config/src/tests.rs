@@ -185,14 +185,14 @@ fn cluster_sections() {
             .map(|warnings| (settings, warnings))
     };
     let text = "server_name: a
-        cluster { name: C, listen: \"127.0.0.1:-1\", pool_size: -1, accounts: [A], no_advertise: true, ping_interval: \"60s\"
+        cluster { name: C, listen: \"127.0.0.1:-1\", pool_size: -1, no_advertise: true, ping_interval: \"60s\"
             authorization { user: u, password: p, timeout: 3 }, routes: [ \"nats://u:p@h:1\" ]
             permissions { import: \"a.*\", export: { deny: b } } }
         accounts { A {} }";
     let (settings, warnings) = read(text).unwrap();
     assert_eq!(
         warnings,
-        ["m.conf:2:102: Cluster 'ping_interval' will reset to 30s which is the max for routes"]
+        ["m.conf:2:87: Cluster 'ping_interval' will reset to 30s which is the max for routes"]
     );
     assert_eq!(settings.check(), Ok(()));
     let cluster = settings.cluster.unwrap();
@@ -228,4 +228,88 @@ fn cluster_sections() {
     assert!(stops("cluster { port: 6222 }, jetstream: true").contains("`server_name`"));
     assert!(stops("server_name: n, cluster { port: 6222 }, jetstream: true").contains("`cluster.name`"));
     assert!(stops("cluster { port: 70000 }").contains("70000"));
+    assert!(
+        stops("cluster { port: 6222, pool_size: -1, accounts: [A] }")
+            .starts_with("pool_size cannot be negative")
+    );
+    assert!(stops("cluster { port: 6222, accounts: [A, A] }").contains("duplicate account name \"A\""));
+}
+
+#[test]
+fn keys_that_only_take_something_away_give_a_warning() {
+    let tls = |list: &str| format!("tls {{ cert_file: a, key_file: b, curve_preferences: [{list}] }}");
+    for (text, warnings, starts) in [
+        ("prof_port: 6060".to_owned(), 1, true),
+        ("remote_syslog: \"\"".to_owned(), 0, true),
+        (tls("CurveP521, X25519"), 1, true),
+        (tls("CurveP521"), 0, false),
+    ] {
+        let mut settings = Settings::default();
+        let found = settings.load(&text, "a.conf", &mut NoSource).unwrap();
+        assert!(found.is_empty(), "{found:?}");
+        assert_eq!(
+            (settings.remarks.len(), settings.check().is_ok()),
+            (warnings, starts),
+            "{text}"
+        );
+    }
+}
+
+fn checked(text: &str) -> Result<Settings, String> {
+    let mut settings = Settings::default();
+    settings
+        .load(text, "a.conf", &mut NoSource)
+        .map_err(|lines| lines.join("\n"))?;
+    settings.check().map_err(|error| error.0)?;
+    Ok(settings)
+}
+
+#[test]
+fn advertised_addresses_are_checked_in_every_block() {
+    for block in [
+        "client_advertise: ADDRESS",
+        "cluster { port: 1, advertise: ADDRESS }",
+        "gateway { name: G, port: 1, advertise: ADDRESS }",
+        "leafnodes { port: 1, advertise: ADDRESS }",
+        "websocket { port: 1, no_tls: true, advertise: ADDRESS }",
+    ] {
+        let with = |address: &str| checked(&block.replace("ADDRESS", &format!("{address:?}")));
+        for address in ["h", "h:1", "h:-1", ":1", "[::1]", "[::1]:1"] {
+            assert!(with(address).is_ok(), "{block} {address}");
+        }
+        for address in ["h:::1", "h:", "h:x", "::1", "[::1", "[::1]1", "h]:1"] {
+            assert!(
+                with(address).unwrap_err().contains("Advertise value"),
+                "{block} {address}"
+            );
+        }
+    }
+}
+
+#[test]
+fn routes_have_no_rules_for_queue_groups() {
+    assert_eq!(
+        checked("cluster { port: 1\npermissions { export { deny: \"a q\" } } }")
+            .unwrap_err()
+            .split_once(": ")
+            .unwrap()
+            .1,
+        "cluster export deny: subject \"a q\" is not a valid subject"
+    );
+}
+
+#[test]
+fn remote_syslog_wins_and_needs_a_known_scheme() {
+    use presentation::SyslogAddress::{Local, Tcp, Unix};
+    let address = |text: &str| checked(text).and_then(|settings| settings.presentation.syslog_address());
+    assert_eq!(address("syslog: true"), Ok(Some(Local)));
+    assert_eq!(
+        address("syslog: true, remote_syslog: \"tcp://h:1/\""),
+        Ok(Some(Tcp("h:1".into())))
+    );
+    assert_eq!(
+        address("remote_syslog: \"unix:///a/b\""),
+        Ok(Some(Unix("/a/b".into())))
+    );
+    assert!(address("remote_syslog: \"h:514\"").is_err());
 }

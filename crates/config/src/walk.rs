@@ -12,6 +12,8 @@ use crate::options::Unsupported;
 pub(crate) struct Findings {
     pub(crate) errors: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    /// Warnings that nats-server does not have. They are logged, but do not fail `-t`.
+    pub(crate) remarks: Vec<String>,
     pub(crate) unsupported: Vec<Unsupported>,
     /// Position to report for values of a wrong type, instead of their own.
     frame: Option<String>,
@@ -25,6 +27,10 @@ pub(crate) fn place(value: &Value) -> String {
 impl Findings {
     pub(crate) fn error(&mut self, value: &Value, text: impl AsRef<str>) {
         self.errors.push(format!("{}: {}", place(value), text.as_ref()));
+    }
+
+    pub(crate) fn remark(&mut self, value: &Value, text: &str) {
+        self.remarks.push(format!("{}: {text}", place(value)));
     }
 
     pub(crate) fn unknown(&mut self, key: &str, value: &Value) {

@@ -24,6 +24,8 @@ Server Options:
 
 Logging Options:
     -l, --log <file>                 Log to a file
+    -s, --syslog                     Log to the syslog daemon of this machine
+    -r, --remote_syslog <url>        Log to a syslog daemon: udp://, tcp:// or unix://
     -T, --logtime                    Put the time before log lines (default: true)
         --logtime_utc                In UTC
         --log_size_limit <bytes>     Rotate the log file beyond this size

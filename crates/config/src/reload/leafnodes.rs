@@ -42,14 +42,9 @@ fn hidden<T: PartialEq>(old: &T, new: &T) -> (&'static str, &'static str) {
     }
 }
 
-fn is_same_hub(a: &Remote, b: &Remote) -> bool {
-    a.urls == b.urls && a.local_account() == b.local_account()
-}
-
 /// The fields that may not change while a hub stays.
 fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
     let of = format!("remote {}: ", old.named());
-    same(&of, "Credentials", &old.credentials, &new.credentials)?;
     same(
         &of,
         "DenyImports",
@@ -70,7 +65,7 @@ fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
     same(&of, "JetStreamClusterMigrateDelay", delay(old), delay(new))?;
     let rest = |remote: &Remote| Remote {
         disabled: false,
-        // Certificates are read anew at each connection. A hub that stays keeps its compression.
+        // Certificates are read anew at each connection.
         tls: None,
         compression: String::new(),
         ..remote.clone()
@@ -79,11 +74,8 @@ fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
     same(&of, "Options", before, after)
 }
 
-/// The changes from `old` to `new`.
-///
-/// # Errors
-/// A text for the log, for the first option that would need a restart.
-pub(crate) fn changes(old: &LeafNodes, new: &LeafNodes) -> Result<Hubs, String> {
+/// The fields of the block that may not change.
+fn check_block(old: &LeafNodes, new: &LeafNodes) -> Result<(), String> {
     same("", "Host", &old.host, &new.host)?;
     same("", "Port", old.port, new.port)?;
     let user = |leafs: &LeafNodes| {
@@ -121,16 +113,35 @@ pub(crate) fn changes(old: &LeafNodes, new: &LeafNodes) -> Result<Hubs, String> 
     )?;
     same("", "MinVersion", &old.min_version, &new.min_version)?;
     same("", "IsolateLeafnodeInterest", old.isolate, new.isolate)?;
-    same("", "TLS", old.tls.is_some(), new.tls.is_some())?;
+    same("", "TLS", old.tls.is_some(), new.tls.is_some())
+}
+
+/// The changes from `old` to `new`.
+///
+/// # Errors
+/// A text for the log, for the first option that would need a restart.
+pub(crate) fn changes(old: &LeafNodes, new: &LeafNodes) -> Result<Hubs, String> {
+    check_block(old, new)?;
     let mut hubs = Hubs::default();
+    if old.compression != new.compression {
+        let mode = &new.compression;
+        hubs.lines
+            .push(format!("Reloaded: LeafNode Compression value is: {mode}"));
+    }
     for remote in &old.remotes {
-        let Some(after) = new.remotes.iter().find(|other| is_same_hub(other, remote)) else {
+        let Some(after) = new.remotes.iter().find(|other| other.is_same_hub(remote)) else {
             hubs.lines
                 .push(format!("Reloaded: LeafNode Remote {} removed", remote.named()));
             hubs.removed.push(remote.clone());
             continue;
         };
         check_remote(remote, after)?;
+        if remote.compression != after.compression {
+            let (named, mode) = (remote.named(), &after.compression);
+            hubs.lines.push(format!(
+                "Reloaded: LeafNode Remote {named} Compression value is: {mode}"
+            ));
+        }
         if remote.disabled == after.disabled {
             continue;
         }
@@ -141,7 +152,7 @@ pub(crate) fn changes(old: &LeafNodes, new: &LeafNodes) -> Result<Hubs, String> 
         let list = if value { &mut hubs.removed } else { &mut hubs.added };
         list.push(after.clone());
     }
-    let is_new = |remote: &&Remote| !old.remotes.iter().any(|other| is_same_hub(other, remote));
+    let is_new = |remote: &&Remote| !old.remotes.iter().any(|other| other.is_same_hub(remote));
     hubs.added.extend(new.remotes.iter().filter(is_new).cloned());
     hubs.added.retain(|remote| !remote.disabled);
     Ok(hubs)

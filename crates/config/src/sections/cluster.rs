@@ -46,8 +46,22 @@ pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Findings) -> u64 {
     interval.unwrap_or(PING_INTERVAL_NS_MAX).min(PING_INTERVAL_NS_MAX)
 }
 
-/// Sets the subjects that routes import and export.
-pub(crate) fn permit(permissions: Permissions, c: &mut Cluster) {
+/// Sets the subjects that routes import and export; `value` is their block.
+pub(crate) fn permit(permissions: Permissions, value: &Value, c: &mut Cluster, f: &mut Findings) {
+    // Routes match on subjects alone, so a rule with a queue group would have no effect.
+    let export = &permissions.subscribe;
+    let allowed = export.allow.iter().flatten().map(|rule| ("allow", rule));
+    let mut rules = allowed.chain(export.deny.iter().map(|rule| ("deny", rule)));
+    if let Some((list, subject, queue)) =
+        rules.find_map(|(list, rule)| Some((list, &rule.subject, rule.queue.as_ref()?)))
+    {
+        let rule = [subject.as_bytes(), queue.as_bytes()].join(&b' ');
+        let rule = String::from_utf8_lossy(&rule);
+        f.error(
+            value,
+            format!("cluster export {list}: subject {rule:?} is not a valid subject"),
+        );
+    }
     (c.import, c.export) = (permissions.publish, permissions.subscribe);
 }
 
@@ -57,7 +71,7 @@ pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
     if let Some(permissions) = login.permissions {
         let text = "invalid use of field \"authorization\": setting \"permissions\" within cluster authorization block is deprecated";
         f.warnings.push(format!("{}: {text}", crate::walk::place(value)));
-        permit(permissions, c);
+        permit(permissions, value, c, f);
     }
     if login.timeout_ns > 0 {
         c.auth_timeout_ns = login.timeout_ns;

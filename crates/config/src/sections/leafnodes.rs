@@ -191,7 +191,7 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
         if !remote.credentials.is_empty() && remote.nkey.is_some() {
             f.error(place, "Remote leafnode can not have both creds and nkey defined");
         }
-        if !remote.urls.is_empty() && remotes.iter().any(|other| remote.is_duplicate_of(other)) {
+        if !remote.urls.is_empty() && remotes.iter().any(|other| remote.is_same_hub(other)) {
             // nats-server names the place of the key that it has read last.
             let last = map.iter().last().map_or(item, |(_, inner)| inner);
             f.error(last, format!("duplicate remote {}", remote.named()));
@@ -209,21 +209,7 @@ pub(crate) fn urls(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
         f.error(value, text);
         return Vec::new();
     }
-    let texts = f.texts("url", value);
-    let mut urls = Vec::new();
-    for text in &texts {
-        match Remote::url(text) {
-            Some(url) => urls.push(url),
-            // A password in it is nobody's to read.
-            None => {
-                let address = text
-                    .rsplit_once('@')
-                    .map_or(text.as_str(), |(_, address)| address);
-                f.error(value, format!("error parsing leafnode url [{address:?}]"));
-            }
-        }
-    }
-    urls
+    super::cluster::urls("leafnode", Remote::url, value, f)
 }
 
 /// Reads whether other servers are to lead while the hub is away, and after how many nanoseconds.

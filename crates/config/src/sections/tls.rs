@@ -116,8 +116,8 @@ struct Choice {
 }
 
 impl Choice {
-    /// Reads the names in a list. One that only nats-server knows is refused by name: with another choice clients might stay
-    /// out, or come in by a way that was not wanted.
+    /// Reads the names in a list. Those that only nats-server knows are left out with a warning, or refused if no other
+    /// is left: an empty list would allow everything.
     fn read(&self, key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
         let Some(items) = value.as_list() else {
             f.mismatch(value, "[]interface {}");
@@ -129,15 +129,25 @@ impl Choice {
                 format!("error parsing tls config, '{key}' cannot be empty"),
             );
         }
-        let mut names = Vec::new();
+        let (mut names, mut foreign) = (Vec::new(), Vec::new());
         for item in items {
             let Some(name) = f.text(item) else { continue };
             if self.known.contains(&name.as_str()) {
                 names.push(name);
             } else if self.foreign.contains(&name.as_str()) {
-                f.not_yet(&format!("tls.{key}: {name}"), item);
+                foreign.push((name, item));
             } else {
                 f.error(item, format!("unrecognized {} {name}", self.noun));
+            }
+        }
+        for (name, item) in foreign {
+            if names.is_empty() {
+                f.not_yet(&format!("tls.{key}: {name}"), item);
+            } else {
+                f.remark(
+                    item,
+                    &format!("{} {name} is not supported and is left out", self.noun),
+                );
             }
         }
         names

@@ -147,7 +147,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             about: "Limits interest by subject: `import` for this server's subscriptions that others learn of, `export` for theirs that it serves.",
             read: |_, value, c, f| {
                 if let Some(permissions) = permissions(value, f) {
-                    read::permit(permissions, c);
+                    read::permit(permissions, value, c, f);
                 }
             },
         },
@@ -184,7 +184,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             default: "\"30s\"",
             example: "\"10s\"",
             reload: NEW_ROUTES,
-            about: "Time between pings on a route; at most 30 s.",
+            about: "Time between pings on a route; at most 30 s. Without it, a shorter top-level `ping_interval` applies.",
             read: |key, value, c, f| c.ping_interval_ns = read::ping_interval(key, value, f),
         },
         Key {

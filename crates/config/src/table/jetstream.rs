@@ -219,7 +219,7 @@ const KEYS: &[Key<JetStream>] = &[
         default: "\"\"",
         example: "no_extend",
         reload: Reload::Restart("JetStreamExtHint", |js| js.extension_hint.clone()),
-        about: "No effect: a leaf node never joins the JetStream cluster of its hub.",
+        about: "Whether a leaf node with a remote for the system account joins its hub's JetStream: `will_extend` for a single server, `no_extend` to keep a cluster apart.",
         read: |_, value, js, f| js.extension_hint = f.text(value).unwrap_or_default(),
     },
     Key {

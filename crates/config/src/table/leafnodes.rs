@@ -80,7 +80,7 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             default: "false",
             example: "true",
             reload: RESTART,
-            about: "Tells leaf nodes nothing of other servers.",
+            about: "Keeps this server's address from leaf nodes.",
             read: |_, value, leafs, f| set(&mut leafs.no_advertise, f.flag(value)),
         },
         Key {
@@ -128,8 +128,8 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             names: &["compression"],
             default: "s2_auto",
             example: "off",
-            reload: RESTART,
-            about: "Compression of these connections: `off`, `accept`, `s2_fast`, `s2_better`, `s2_best`, or `s2_auto`.",
+            reload: Reload::Live,
+            about: "Compression of accepted connections: `off`, `accept`, `s2_fast`, `s2_better`, `s2_best`, or `s2_auto`.",
             read: |_, value, leafs, f| leafs.compression = compression(value, "s2_auto", f),
         },
         Key {
@@ -264,8 +264,8 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             names: &["compression"],
             default: "\"\"",
             example: "off",
-            reload: REMOTE_RESTART,
-            about: "Compression of this connection; that of `leafnodes` without it.",
+            reload: Reload::Live,
+            about: "Compression of this connection; `s2_auto` without it.",
             read: |_, value, remote, f| remote.compression = compression(value, "s2_auto", f),
         },
         Key {

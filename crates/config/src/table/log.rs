@@ -12,7 +12,7 @@ pub(super) const KEYS: &[Key<Options>] = &[
         example: "\"/var/log/nats.log\"",
         reload: Reload::Told(|a, b| told("log_file", &file(&a.logging.file), &file(&b.logging.file))),
         about: "File for the log; without one it goes to standard error.",
-        read: |_, value, o, f| o.logging.file = f.text(value),
+        read: |_, value, o, f| o.logging.file = f.text(value).filter(|path| !path.is_empty()),
     },
     Key {
         names: &["log_size_limit", "logfile_size_limit"],

@@ -196,6 +196,8 @@ fn folder(map: &BTreeMap<String, Value>, is_full: bool, at: &Value, f: &mut Find
             }
         }
         folder.limit = folder.limit.or(Some(CACHED_MAX));
+        // A cache follows every deletion, or it would go on admitting the account's users.
+        (folder.allow_delete, folder.hard_delete) = (true, true);
     }
     if folder.dir.is_empty() {
         f.error(at, "dir has no value and needs to point to a directory");
@@ -227,7 +229,9 @@ fn preload(value: &Value, mode: &mut OperatorMode, f: &mut Findings) {
 pub(crate) fn check_sentinel(token: &str) -> Result<(), &'static str> {
     match decode::<UserClaims>(token) {
         Err(_) => Err("default sentinel JWT not valid"),
-        Ok(user) if !user.body.bearer_token => Err("default sentinel must be a bearer token"),
-        Ok(_) => Ok(()),
+        Ok(user) if user.body.bearer_token => Ok(()),
+        // A scope may make it a bearer token. The account is not known yet, so the login decides.
+        Ok(user) if !user.body.issuer_account.is_empty() && user.body.fits_scope() => Ok(()),
+        Ok(_) => Err("default sentinel must be a bearer token"),
     }
 }

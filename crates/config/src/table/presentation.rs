@@ -1,4 +1,4 @@
-//! Keys of the log's form and of the console.
+//! Keys of the log's form, of syslog and of the console.
 
 use super::{Key, Reload, Section, set, told};
 use crate::presentation::Presentation;
@@ -41,6 +41,31 @@ pub(crate) static TOP: Section<Presentation> = Section {
             }),
             about: "Lets users log in there with a password or token and look at the messages that they may read.",
             read: |_, value, p, f| set(&mut p.console_messages, f.flag(value)),
+        },
+    ],
+};
+
+/// Top-level keys of syslog.
+pub(crate) static SYSLOG: Section<Presentation> = Section {
+    title: "Syslog",
+    place: "",
+    about: "`log_file` wins over both, and `remote_syslog` over `syslog`. See [Syslog](monitoring.md#syslog).",
+    keys: &[
+        Key {
+            names: &["syslog"],
+            default: "false",
+            example: "true",
+            reload: Reload::Told(|a, b| told("syslog", &a.syslog, &b.syslog)),
+            about: "Logs to the syslog daemon of this machine.",
+            read: |_, value, p, f| set(&mut p.syslog, f.flag(value)),
+        },
+        Key {
+            names: &["remote_syslog"],
+            default: "",
+            example: "\"udp://127.0.0.1:514\"",
+            reload: Reload::Told(|a, b| told("remote_syslog", &a.remote_syslog, &b.remote_syslog)),
+            about: "Logs to the syslog daemon at a `udp://`, `tcp://` or `unix://` URL.",
+            read: |_, value, p, f| set(&mut p.remote_syslog, f.text(value)),
         },
     ],
 };

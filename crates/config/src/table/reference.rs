@@ -6,7 +6,6 @@ use super::{
     Reload, Section, access, cluster, gateways, jetstream, leafnodes, links, logins, mqtt, ocsp, operator,
     presentation, server, tls, websocket,
 };
-use crate::known::{FEATURES, READ_APART};
 
 const HEAD: &str = "\
 # Configuration
@@ -82,6 +81,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
         .iter()
         .try_for_each(|section| put(page, section))?;
     put(page, &presentation::TOP)?;
+    put(page, &presentation::SYSLOG)?;
     put(page, &tls::TOP)?;
     put(page, &tls::BLOCK)?;
     put(page, &ocsp::PEER)?;
@@ -114,10 +114,6 @@ fn write_page(page: &mut String) -> std::fmt::Result {
         "\n## Not supported yet\n\nA server does not start with these, because leaving them out would not be safe.\n\n\
          | feature | keys |\n| --- | --- |\n",
     );
-    for (feature, keys) in FEATURES.iter().filter(|(feature, _)| *feature != READ_APART) {
-        let keys: Vec<String> = keys.iter().map(|key| format!("`{key}`")).collect();
-        writeln!(page, "| {feature} | {} |", keys.join(", "))?;
-    }
     put_later(page, &tls::BLOCK)?;
     put_later(page, &access::AUTHORIZATION)?;
     put_later(page, &access::USER)?;

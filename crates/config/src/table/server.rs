@@ -338,7 +338,7 @@ const IDENTITY: &[Key<Options>] = &[
         example: "\"/run/nats.pid\"",
         reload: Reload::Told(|a, b| told("pid_file", &file(&a.pid_file), &file(&b.pid_file))),
         about: "File for the process id.",
-        read: |_, value, o, f| o.pid_file = f.text(value),
+        read: |_, value, o, f| o.pid_file = f.text(value).filter(|path| !path.is_empty()),
     },
     Key {
         names: &["ports_file_dir"],
@@ -352,7 +352,7 @@ const IDENTITY: &[Key<Options>] = &[
             )
         }),
         about: "Folder for a file that says which ports are listened on.",
-        read: |_, value, o, f| o.ports_file_dir = f.text(value),
+        read: |_, value, o, f| o.ports_file_dir = f.text(value).filter(|path| !path.is_empty()),
     },
     Key {
         names: &["lame_duck_duration"],
@@ -394,7 +394,15 @@ const IDENTITY: &[Key<Options>] = &[
                 value,
                 "error parsing tags: unsupported type *conf.token where string is expected",
             ),
-            _ => o.tags = f.texts("tags", value),
+            _ => {
+                o.tags.clear();
+                for tag in f.texts("tags", value) {
+                    let tag = tag.trim().to_lowercase();
+                    if !tag.is_empty() && !o.tags.contains(&tag) {
+                        o.tags.push(tag);
+                    }
+                }
+            }
         },
     },
     Key {

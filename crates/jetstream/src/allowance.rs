@@ -46,7 +46,8 @@ impl Allowances {
     }
 
     /// Whether limits depend on the tier.
-    fn has_tiers(&self) -> bool {
+    #[must_use]
+    pub fn has_tiers(&self) -> bool {
         !self.0.contains_key(ALL)
     }
 
@@ -124,15 +125,16 @@ impl Allowances {
         if most < 0 {
             return Ok(());
         }
-        let copies = |of: &StreamConfig| self.copies(of.num_replicas);
+        let reserved = |of: &StreamConfig, least: i64| {
+            i128::from(of.max_bytes.max(least)) * i128::from(self.copies(of.num_replicas))
+        };
         let held = self
             .beside(config, streams)
             .filter(|other| other.storage == config.storage)
-            .map(|other| other.max_bytes.max(0).saturating_mul(copies(other)))
-            .fold(0, i64::saturating_add);
+            .map(|other| reserved(other, 0))
+            .fold(0, i128::saturating_add);
         // A stream without its own limit needs at least one byte.
-        let wanted = config.max_bytes.max(1).saturating_mul(copies(config));
-        if held.saturating_add(wanted) > most {
+        if held.saturating_add(reserved(config, 1)) > most.into() {
             return Err(error);
         }
         Ok(())
@@ -307,6 +309,21 @@ mod tests {
         assert_eq!(code(all.check_reserved(&stream("B", 1, 4_000), &held)), 0);
         assert_eq!(code(all.check_reserved(&stream("B", 1, 4_001), &held)), 10047);
         assert_eq!(code(all.check_reserved(&stream("B", 3, 1_334), &held)), 10047);
+    }
+
+    #[test]
+    fn reservations_above_the_largest_limit_do_not_fit() {
+        let all = Allowances::of_all(Limits {
+            max_storage: i64::MAX,
+            ..Limits::unlimited()
+        });
+        let held = Several(vec![stream("A", 1, i64::MAX - 5)]);
+        assert_eq!(code(all.check_reserved(&stream("B", 1, 5), &held)), 0);
+        assert_eq!(code(all.check_reserved(&stream("B", 1, 6), &held)), 10047);
+        assert_eq!(
+            code(all.check_reserved(&stream("A", 3, i64::MAX / 2), &held)),
+            10047
+        );
     }
 
     #[test]

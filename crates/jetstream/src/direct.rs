@@ -123,7 +123,7 @@ pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
     seq.is_some_and(|seq| matches!(store.load(seq), Err(natterjack_store::LoadError::Lost)))
 }
 
-/// Looks up the messages of a request that passed [`check`]; `bytes_max` bounds answers that set no limit.
+/// Looks up the messages of a request that passed [`check`]; `bytes_max` bounds a batch on the wire, whatever it asks for.
 ///
 /// # Errors
 /// The status to answer.
@@ -172,24 +172,38 @@ pub fn answer(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
     }))
 }
 
-struct Budget(u64);
+/// Upper estimate of the protocol line and headers that an answer adds to a message, bytes.
+const OVERHEAD_BYTES: u64 = 512;
+
+/// Bytes left of a batch.
+struct Budget {
+    /// Rest of the request's `max_bytes`, which counts stored bytes.
+    requested: u64,
+    /// Rest of the server's limit, which counts bytes on the wire.
+    allowed: u64,
+}
 
 impl Budget {
     /// Subtracts a message from the budget; returns whether it was the last that fits.
     fn takes(&mut self, message: &Message) -> bool {
         let size = (message.subject().len() + message.body().len()) as u64;
-        self.0 = self.0.saturating_sub(size);
-        self.0 == 0
+        self.requested = self.requested.saturating_sub(size);
+        self.allowed = self.allowed.saturating_sub(size + OVERHEAD_BYTES);
+        self.requested == 0 || self.allowed == 0
     }
 }
 
 /// A negative size allows one message, as in nats-server.
 fn budget(request: &MsgGet, bytes_max: u64) -> Budget {
-    Budget(match u64::try_from(request.max_bytes) {
-        Ok(0) => bytes_max,
+    let requested = match u64::try_from(request.max_bytes) {
+        Ok(0) => u64::MAX,
         Ok(bytes) => bytes,
         Err(_) => 0,
-    })
+    };
+    Budget {
+        requested,
+        allowed: bytes_max,
+    }
 }
 
 fn multi_last(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Result<Many, Status> {

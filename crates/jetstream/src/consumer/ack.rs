@@ -166,7 +166,7 @@ impl Consumer {
 
     /// Notes the messages up to `sseq` that this consumer delivered. Others between them stay: on a work queue they
     /// belong to another consumer, and a schedule waits for its time.
-    fn done_up_to(&mut self, sseq: u64, outcome: &mut Acked) {
+    fn done_up_to(&self, sseq: u64, outcome: &mut Acked) {
         let pending = self
             .state
             .pending
@@ -176,7 +176,6 @@ impl Consumer {
         // Messages delivered too often may lie below the floor.
         let given_up = self.state.redelivered.range(..=sseq).map(|(s, _)| *s);
         let mut delivered: Vec<u64> = pending.chain(given_up).collect();
-        delivered.append(&mut self.taken);
         delivered.sort_unstable();
         outcome.claimed = delivered.binary_search(&sseq).is_err().then_some(sseq);
         for seq in delivered {

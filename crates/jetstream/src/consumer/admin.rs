@@ -1,5 +1,7 @@
 //! Administrators' requests to a consumer: pauses, pins taken away, starts over.
 
+use std::ops::ControlFlow;
+
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_jsapi::{GoTime, versioning};
@@ -8,6 +10,7 @@ use natterjack_store::{MsgStore, Seq};
 use super::start::LastList;
 use super::{Consumers, delta};
 use crate::clock::Now;
+use crate::command::push_range;
 use crate::effect::Effects;
 
 /// Writes `pause_until` into a configuration, with the API level that a server needs to honour it.
@@ -26,6 +29,25 @@ pub(crate) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
     let must_match = config.num_replicas > 0 && stream.retention != Retention::Limits;
     if must_match || config.num_replicas > all {
         config.num_replicas = all;
+    }
+}
+
+/// Whether a consumer has a single replica on a replicated stream: by its own wish, or because it is ephemeral.
+pub(super) fn has_one_replica(config: &ConsumerConfig, retention: Retention) -> bool {
+    match config.num_replicas {
+        0 => config.durable_name.is_empty() && retention == Retention::Limits,
+        wanted => wanted == 1,
+    }
+}
+
+/// Number of a consumer's replicas, on a stream with `all` of them.
+#[doc(hidden)]
+#[must_use]
+pub fn replicas(config: &ConsumerConfig, retention: Retention, all: i64) -> i64 {
+    match config.num_replicas {
+        _ if has_one_replica(config, retention) => 1,
+        ..=0 => all,
+        wanted => wanted.min(all),
     }
 }
 
@@ -65,6 +87,44 @@ impl Consumers {
         self.touch(id, now);
     }
 
+    /// Acknowledges the messages up to `sseq` for a mirror or source, and returns them as ranges. They include those
+    /// whose deliveries a crash kept out of the log.
+    pub(crate) fn ack_copied(
+        &mut self,
+        id: u32,
+        sseq: u64,
+        store: &mut dyn MsgStore,
+        now: Now,
+    ) -> Vec<(u64, u64)> {
+        let mut copied = Vec::new();
+        let Some(consumer) = self.get_mut(id) else {
+            return copied;
+        };
+        let state = &consumer.state;
+        // A later sequence is of a former stream with this name.
+        let is_news = state.floor.stream < sseq && sseq <= store.state().last_seq.0;
+        if consumer.config.ack_policy != AckPolicy::FlowControl || !is_news {
+            return copied;
+        }
+        store.scan(&consumer.filters, Seq(state.floor.stream + 1), &mut |passing| {
+            let seq = passing.record().seq().0;
+            if seq > sseq {
+                return ControlFlow::Break(());
+            }
+            if seq >= state.next_sseq || state.pending.contains(seq) {
+                push_range(&mut copied, seq);
+            }
+            ControlFlow::Continue(())
+        });
+        let cseq = state.floor.consumer;
+        consumer.change(delta::Change::Next { sseq: sseq + 1 });
+        consumer.change(delta::Change::AckAll { sseq, cseq });
+        consumer.urgent = true;
+        consumer.recount(store);
+        self.touch(id, now);
+        copied
+    }
+
     /// Resets a consumer to `next` and records the change for the log.
     pub fn reset(&mut self, id: u32, next: u64, store: &mut dyn MsgStore, now: Now) {
         if let Some(consumer) = self.get_mut(id) {
@@ -75,6 +135,7 @@ impl Consumers {
                 let is_wanted = |seq: &u64| store.load(Seq(*seq)).is_ok_and(|m| filters.matches(m.subject()));
                 let copied = pending.take_while(|seq| *seq < next).filter(is_wanted);
                 consumer.taken.extend(copied);
+                consumer.taken.retain(|seq| *seq < next);
             }
             consumer.change(delta::Change::Reset { next });
             consumer.urgent = true;

@@ -6,10 +6,11 @@ mod groups;
 use std::collections::{BTreeMap, BTreeSet};
 
 use natterjack_jsapi::GoTime;
-use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
 
 use super::admin::{fit_replicas, set_pause};
 use super::checkpoint::{Kept, decode_list, decode_tail, put, take, take_created};
+use super::delta::Change;
 use super::start::LastList;
 use super::{Created, GroupChange, Lead, State, delta};
 use crate::command::Command;
@@ -23,6 +24,14 @@ struct AppliedConsumer {
     state: State,
     last_list: LastList,
     replay_end: u64,
+    activity: Activity,
+}
+
+/// When this replica last applied a delivery and an acknowledgement of a consumer. The log has no times for them.
+#[derive(Debug, Clone, Copy, Default)]
+struct Activity {
+    delivered: Option<GoTime>,
+    acked: Option<GoTime>,
 }
 
 impl AppliedConsumer {
@@ -49,6 +58,8 @@ pub(crate) struct Applied {
     /// Number of consumers that the API does not list.
     hidden: usize,
     pub(crate) groups: groups::Groups,
+    /// Time at which commands are applied.
+    pub(crate) now: GoTime,
 }
 
 impl Applied {
@@ -76,6 +87,18 @@ impl Applied {
     pub(crate) fn led_by(&self, server: u64) -> impl Iterator<Item = (u32, Lead)> {
         let named = self.named.iter().filter_map(|id| Some((*id, self.lead(*id)?)));
         named.filter(move |(_, lead)| lead.server == server)
+    }
+
+    /// Completes `info` with the times of deliveries and acknowledgements that another server handled.
+    pub(crate) fn add_activity(&self, id: u32, info: &mut ConsumerInfo) {
+        let Some(consumer) = self.consumers.get(&id) else {
+            return;
+        };
+        // Without deliveries it was reset, which may not be committed yet.
+        if info.delivered.consumer_seq > 0 {
+            info.delivered.last_active = info.delivered.last_active.or(consumer.activity.delivered);
+            info.ack_floor.last_active = info.ack_floor.last_active.or(consumer.activity.acked);
+        }
     }
 
     /// Everything a server needs to begin to serve a consumer.
@@ -142,6 +165,7 @@ impl Applied {
             state,
             last_list,
             replay_end,
+            activity: Activity::default(),
         };
         self.next_id = self.next_id.max(created.id + 1);
         self.hidden += usize::from(consumer.config.direct);
@@ -161,6 +185,12 @@ impl Applied {
         for change in delta::iterate(changes) {
             consumer.state.apply(consumer.config.ack_policy, change);
             consumer.last_list.follow(change);
+            match change {
+                Change::Deliver { .. } => consumer.activity.delivered = Some(self.now),
+                Change::Ack { .. } | Change::AckAll { .. } => consumer.activity.acked = Some(self.now),
+                Change::Reset { .. } => consumer.activity = Activity::default(),
+                _ => {}
+            }
         }
         let lead = consumer.state.lead;
         if lead.epoch == before {

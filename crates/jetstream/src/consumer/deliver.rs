@@ -168,8 +168,14 @@ impl Consumer {
             return None;
         }
         let Some(message) = found else {
-            // Scanned sequences without a match stay out of the consumer's state, as on nats-server.
-            self.nothing_before = store.state().last_seq.0 + 1;
+            let stream = store.state();
+            self.nothing_before = stream.last_seq.0 + 1;
+            // As on nats-server, only a replicated consumer records the sequences that it has skipped.
+            if self.is_replicated && self.state.next_sseq < self.nothing_before && stream.lost_msgs == 0 {
+                self.change(Change::Next {
+                    sseq: self.nothing_before,
+                });
+            }
             self.num_pending = 0;
             return None;
         };

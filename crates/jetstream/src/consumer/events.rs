@@ -179,4 +179,11 @@ impl Consumers {
             .iter()
             .any(|id| self.get(*id).is_some_and(|c| c.needs(seq, subject)))
     }
+
+    /// Whether the filters of any consumer match `subject`.
+    pub(crate) fn matches_any(&mut self, subject: &[u8]) -> bool {
+        let mut found = !self.unfiltered.is_empty();
+        self.filtered.for_each_match(subject, |_| found = true);
+        found
+    }
 }

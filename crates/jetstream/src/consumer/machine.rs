@@ -61,8 +61,8 @@ pub struct Consumer {
     pub(crate) filters: FilterSet,
     pub(crate) state: State,
     pub(crate) last_list: LastList,
-    /// Messages that a mirror or source took before it reconnected behind them without an ack. They count as
-    /// acknowledged once a later one is.
+    /// Messages that a mirror or source took before it reconnected behind them, without saying that their copies are
+    /// durable. They count as acknowledged at its next answer to flow control.
     pub(crate) taken: Vec<u64>,
     /// Stream, domain and account.
     pub(crate) names: Arc<Names>,
@@ -80,6 +80,8 @@ pub struct Consumer {
     pub(crate) since: GoTime,
     /// Whether another server serves it; this one only applies its reports.
     pub(crate) away: bool,
+    /// Whether it has several replicas, as of its last run.
+    pub(crate) is_replicated: bool,
     /// Push: whether the deliver subject has interest.
     pub(crate) active: bool,
     /// When it became inactive, monotonic; `None` while a client uses it.
@@ -189,6 +191,7 @@ impl Consumer {
             waiting: VecDeque::new(),
             since: GoTime(now.wall_ns),
             away: false,
+            is_replicated: false,
             active: false,
             idle_since: Some(now.mono_ns),
             last_delivered_wall: None,

@@ -29,6 +29,7 @@ mod tick;
 pub use ack::AckOutcome;
 pub(crate) use ack::Acked;
 pub(crate) use admin::fit_replicas;
+pub use admin::replicas;
 pub(crate) use applied::Applied;
 pub(crate) use checkpoint::{put, put_bytes, take, take_bytes};
 pub use config::{Limits, Surroundings, check_group_name};
@@ -47,8 +48,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use natterjack_jsapi::GoTime;
-use natterjack_jsapi::consumer::{ConsumerConfig, ConsumerInfo};
-use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, ConsumerInfo};
+use natterjack_jsapi::stream::{Retention, StreamConfig};
 use natterjack_store::MsgStore;
 use natterjack_subject::FilterTrie;
 
@@ -80,6 +81,8 @@ pub struct Consumers {
     scratch: Scratch,
     /// Whether other servers have the stream, and can replace damaged messages.
     pub(crate) has_replicas: bool,
+    /// The stream's retention, as of the last run.
+    pub(crate) retention: Retention,
     /// Consumers created, updated or deleted since the driver last asked.
     changed: Vec<Changed>,
     /// Consumers that came to this server or left it since the driver last asked.
@@ -335,6 +338,20 @@ impl Consumers {
         consumer.filters = filter_set(&config);
         consumer.sample = config::sample_percent(&config.sample_freq).unwrap_or(0);
         consumer.paused_until = config.pause_until.filter(|t| t.0 > now.wall_ns);
+        // A mirror or source resets its consumer instead.
+        if config.deliver_subject != consumer.config.deliver_subject
+            && config.ack_policy != AckPolicy::FlowControl
+        {
+            let pending: Vec<u64> = consumer
+                .state
+                .pending
+                .iter()
+                .map(|pending| pending.sseq)
+                .collect();
+            pending
+                .into_iter()
+                .for_each(|sseq| consumer.queue_redelivery(sseq));
+        }
         consumer.rewait(config);
         consumer.runnable = true;
         if refiltered {

@@ -93,7 +93,7 @@ impl Consumer {
     fn wants_acks(&self) -> bool {
         self.config.ack_policy == AckPolicy::FlowControl
             && self.flow.asked.is_none()
-            && !self.state.pending.is_empty()
+            && !(self.state.pending.is_empty() && self.taken.is_empty())
     }
 
     fn ask_flow(&mut self, fx: &mut dyn Effects) {

@@ -3,6 +3,7 @@
 use natterjack_store::MsgStore;
 
 use super::Consumers;
+use super::admin::has_one_replica;
 use super::deliver::Stopped;
 use super::delta;
 use crate::clock::Now;
@@ -76,6 +77,7 @@ impl Consumers {
                 .repair_until
                 .or(Some(u64::MAX))
                 .filter(|_| self.has_replicas);
+            consumer.is_replicated = self.has_replicas && !has_one_replica(&consumer.config, self.retention);
             let mut turn = TURN_MESSAGES.min(left);
             let before = turn;
             let (stopped, gone) = consumer.deliver(now, store, fx, &mut self.scratch, &mut turn);

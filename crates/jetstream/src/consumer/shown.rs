@@ -38,6 +38,10 @@ impl Consumer {
         let (held, taken) = self.held(now);
         let waiting = self.waiting.iter().filter(|w| !w.is_expired(now)).count();
         let waiting = waiting.saturating_sub(taken);
+        let mut floor = self.state.floor;
+        if !self.acks() {
+            floor.stream = self.state.delivered().stream;
+        }
         let once = self.config.max_deliver == 1;
         ConsumerInfo {
             stream_name: names.stream.clone(),
@@ -45,7 +49,7 @@ impl Consumer {
             created: self.created,
             config,
             delivered: pair(self.state.delivered(), self.last_delivered_wall),
-            ack_floor: pair(self.state.floor, self.last_acked_wall),
+            ack_floor: pair(floor, self.last_acked_wall),
             num_ack_pending: i64::try_from(self.state.pending.len()).unwrap_or(i64::MAX),
             num_redelivered: if once {
                 0

@@ -59,7 +59,12 @@ pub(crate) fn starting_point(
         DeliverPolicy::ByStartSequence => config.opt_start_seq.max(if empty { 0 } else { first }),
         DeliverPolicy::ByStartTime => {
             let time = config.opt_start_time.unwrap_or(GoTime::ZERO);
-            store.seq_at_time(time.0).0.max(first)
+            let start = store.seq_at_time(time.0).0.max(first);
+            // nats-server skips ahead to the stream's first match, unless that is its last message.
+            let matched = store.next(&set, Seq(first)).map(|message| message.seq().0);
+            matched
+                .filter(|seq| *seq < state.last_seq.0)
+                .map_or(start, |seq| seq.max(start))
         }
         // Every message is the last of its subject: nats-server starts at the stream's first.
         DeliverPolicy::LastPerSubject if stream.max_msgs_per_subject == 1 => first,

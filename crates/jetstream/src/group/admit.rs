@@ -156,9 +156,10 @@ impl StreamGroup {
             return Err(errors::CONSUMER_DOES_NOT_EXIST);
         }
         let own = self.stream.config().max_consumers;
-        let most = if own > 0 { own } else { limits.max_consumers };
+        let is_reached =
+            |most| usize::try_from(most).is_ok_and(|most| most > 0 && self.consumers.counted() >= most);
         let counted = !config.direct && !config.sourcing;
-        if counted && usize::try_from(most).is_ok_and(|most| most > 0 && self.consumers.counted() >= most) {
+        if counted && (is_reached(own) || is_reached(limits.max_consumers)) {
             return Err(errors::MAXIMUM_CONSUMERS_LIMIT);
         }
         self.check_unique(&config, None)?;
@@ -181,8 +182,8 @@ impl StreamGroup {
         let Some(old) = self.consumers.config(id) else {
             return Err(errors::CONSUMER_DOES_NOT_EXIST);
         };
-        // An ephemeral consumer never equals one to be created.
-        let fresh = action == ConsumerAction::Create && old.durable_name.is_empty();
+        // On a single nats-server, an ephemeral consumer never equals one to be created.
+        let fresh = action == ConsumerAction::Create && old.durable_name.is_empty() && self.replica.is_none();
         let same_metadata = action == ConsumerAction::Create || old.metadata == config.metadata;
         if bare(old) == bare(&config) && !fresh && same_metadata {
             return Ok(Admitted::Existing(id));

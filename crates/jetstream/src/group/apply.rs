@@ -10,6 +10,7 @@ use natterjack_subject::Filter;
 use super::{Outcome, StreamGroup};
 use crate::clock::Now;
 use crate::command::{Command, push_range};
+use crate::consumer::Consumers;
 use crate::effect::Effects;
 
 /// Messages that left the store while an entry was applied.
@@ -58,6 +59,15 @@ impl Removed for Gone {
     fn listens(&self) -> bool {
         self.heard || self.causes.is_some()
     }
+}
+
+/// Which of the messages that no consumer holds leave a stream with interest retention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Release {
+    /// Messages that match a consumer's filters.
+    Acknowledged,
+    /// Also those that match no consumer.
+    All,
 }
 
 /// A rollup: its sequence, and its subject unless it replaces the whole stream.
@@ -113,6 +123,9 @@ impl StreamGroup {
                     now.wall_ns
                 };
                 self.note_schedule(record, Now { wall_ns, ..now }, fx);
+            } else if self.stream.schedules.len() > 0 && record.flags() & flags::SKIP == 0 {
+                // A client's message ends the schedule of its subject; one from another schedule does not.
+                self.stream.schedules.remove(record.subject());
             }
             if let Some(previous) = previous.get(n)
                 && record.flags() & flags::SKIP == 0
@@ -179,6 +192,10 @@ impl StreamGroup {
         if record.flags() & flags::SOURCED != 0 {
             self.stream.note_sourced(record.headers());
         }
+        if self.stream.config.allow_msg_ttl && !self.stream.upstreams.is_empty() {
+            // The copy may have been in flight when TTLs were allowed.
+            self.stream.late_ttls.note(record);
+        }
         if (self.restoring || self.replica.is_some())
             && record.flags() & flags::MSG_ID != 0
             && !seeded::has("ids-unnoted")
@@ -228,6 +245,8 @@ impl StreamGroup {
             Command::Expire { ranges } => {
                 self.remove_ranges(&ranges, now, fx);
                 self.stream.expiring = false;
+                // Followers never ask for expiries, and would keep them.
+                self.stream.late_ttls.next_ns(self.stream.store.as_ref());
                 Outcome::Done
             }
             Command::ConsumerCreate(created) => {
@@ -296,10 +315,14 @@ impl StreamGroup {
         let before = self.stream.config.retention;
         let mut gone = Gone::heard(!self.is_deaf());
         self.consumers.fit_replicas(&config);
+        let allows_ttls = config.allow_msg_ttl && !self.stream.config.allow_msg_ttl;
         self.stream.apply_config(config, &mut gone);
+        if allows_ttls {
+            let store = self.stream.store.as_ref();
+            self.stream.late_ttls.search(store, store.state().last_seq);
+        }
         self.removed(gone, false, now, fx);
-        // Retention changed to `interest`: without consumers all messages leave now; otherwise nats-server waits for
-        // their acks.
+        // Retention changed to `interest`: without consumers all messages leave now, otherwise the acknowledged ones.
         let turned = self.stream.config.retention == Retention::Interest && before != Retention::Interest;
         if turned && !self.has_consumers() {
             // Replicas may know different schedules, so their leader decides what leaves.
@@ -308,6 +331,8 @@ impl StreamGroup {
             } else {
                 self.release_after_change();
             }
+        } else if turned {
+            self.release(Release::Acknowledged);
         }
         Outcome::Done
     }
@@ -343,18 +368,29 @@ impl StreamGroup {
         Outcome::Purged(count)
     }
 
-    /// Removes messages that only a deleted or changed consumer held. During replay this waits for its end.
+    /// Removes messages that only a deleted or changed consumer held.
     fn release_after_change(&mut self) {
-        if self.restoring {
-            self.may_have_left = true;
-        } else {
-            self.release_all();
+        self.release(Release::All);
+    }
+
+    /// Removes messages that no consumer holds. During replay this waits for its end.
+    pub(super) fn release(&mut self, which: Release) {
+        match which {
+            _ if self.stream.config.retention != Retention::Interest => {}
+            _ if self.restoring => self.deferred_release = self.deferred_release.max(Some(which)),
+            Release::Acknowledged => self.release_where(Consumers::matches_any),
+            Release::All => self.release_all(),
         }
     }
 
     /// Removes messages that no consumer holds any more, after one was deleted or changed. Schedules stay until they
     /// are due.
     pub(super) fn release_all(&mut self) {
+        self.release_where(|_, _| true);
+    }
+
+    /// The same for subjects that pass `is_chosen`.
+    fn release_where(&mut self, is_chosen: fn(&mut Consumers, &[u8]) -> bool) {
         if self.stream.config.retention != Retention::Interest {
             return;
         }
@@ -370,7 +406,10 @@ impl StreamGroup {
         stream.store.scan(&all, from, &mut |passing| {
             let record = passing.record();
             let (seq, subject) = (record.seq(), record.subject());
-            if !schedules.is_waiting(subject, seq) && !consumers.needed(seq.0, subject) {
+            if !schedules.is_waiting(subject, seq)
+                && is_chosen(consumers, subject)
+                && !consumers.needed(seq.0, subject)
+            {
                 push_range(remove, seq.0);
             }
             ControlFlow::Continue(())

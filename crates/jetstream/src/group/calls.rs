@@ -61,6 +61,10 @@ impl StreamGroup {
     /// Takes the client's answer to flow control; its headers may acknowledge messages.
     pub fn on_flow_reply(&mut self, id: u32, now: Now, subject: &[u8], block: &[u8], fx: &mut dyn Effects) {
         self.consumers.on_flow_reply(id, subject, now);
+        let taken = self.consumers.get_mut(id).map(|c| std::mem::take(&mut c.taken));
+        for seq in taken.into_iter().flatten() {
+            self.let_go(seq, seq);
+        }
         let number = |name| std::str::from_utf8(value(block, name)?).ok()?.parse::<u64>().ok();
         let told = (number(headers::LAST_CONSUMER), number(headers::LAST_STREAM));
         let policy = self.consumers.config(id).map(|c| c.ack_policy);
@@ -127,6 +131,7 @@ impl StreamGroup {
             return false;
         }
         self.consumers.has_replicas = self.stream.config.num_replicas > 1;
+        self.consumers.retention = self.stream.config.retention;
         let mut let_go = Vec::new();
         let more = self
             .consumers
@@ -172,7 +177,7 @@ impl StreamGroup {
         if self.stream.expiring {
             return;
         }
-        let due = self.stream.store.due(now.wall_ns, EXPIRE_MAX);
+        let due = self.stream.expired(now.wall_ns, EXPIRE_MAX);
         if due.is_empty() {
             return;
         }
@@ -207,7 +212,7 @@ impl StreamGroup {
         let expiry = if self.stream.expiring {
             None
         } else {
-            self.stream.store.next_expiry_ns()
+            self.stream.next_expiry_ns()
         };
         let scheduled = self.stream.schedules.next_ns();
         let expiry = expiry.into_iter().chain(scheduled).min();
@@ -303,7 +308,11 @@ impl StreamGroup {
     /// Everything that CONSUMER.INFO shows.
     #[must_use]
     pub fn consumer_info(&self, id: u32, now: Now) -> Option<ConsumerInfo> {
-        self.consumers.info(id, now)
+        let mut info = self.consumers.info(id, now)?;
+        if let Some(replica) = &self.replica {
+            replica.consumers.add_activity(id, &mut info);
+        }
+        Some(info)
     }
 
     /// Prepares the command that creates a consumer.

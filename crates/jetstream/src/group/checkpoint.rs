@@ -9,6 +9,10 @@ use crate::clock::Now;
 use crate::consumer::{Applied, Names, put, put_bytes, take, take_bytes};
 use crate::source::Position;
 
+/// Key among the origins' positions for the last message whose TTL was allowed later. No origin has this key, and earlier
+/// versions carry it along.
+const LATE_TTLS: &str = "";
+
 impl StreamGroup {
     /// Restores a stream from the state of its checkpoint. [`Self::replay`] follows for later entries, then
     /// [`Self::restored`].
@@ -80,7 +84,12 @@ impl StreamGroup {
             let key = String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?;
             let seq = take(bytes)?;
             let identity = String::from_utf8(take_bytes(bytes)?.to_vec()).ok()?;
-            self.stream.origins.insert(key, Position { seq, identity });
+            if key == LATE_TTLS {
+                self.stream.late_ttls.search(self.stream.store.as_ref(), Seq(seq));
+                self.stream.late_ttls.last = Seq(seq);
+            } else {
+                self.stream.origins.insert(key, Position { seq, identity });
+            }
         }
         for _ in 0..take(bytes)? {
             let subject = take_bytes(bytes)?.to_vec();
@@ -115,8 +124,15 @@ impl StreamGroup {
             Some(replica) => replica.consumers.encode(&mut out),
             None => self.consumers.encode(&mut out),
         }
-        put(&mut out, self.stream.origins.len() as u64);
-        for (key, at) in &self.stream.origins {
+        let late = Position {
+            seq: self.stream.late_ttls.last.0,
+            ..Position::default()
+        };
+        let late = (late.seq > 0).then_some((LATE_TTLS, &late));
+        let origins = self.stream.origins.iter().map(|(key, at)| (key.as_str(), at));
+        let positions: Vec<_> = late.into_iter().chain(origins).collect();
+        put(&mut out, positions.len() as u64);
+        for (key, at) in positions {
             put_bytes(&mut out, key.as_bytes());
             put(&mut out, at.seq);
             put_bytes(&mut out, at.identity.as_bytes());

@@ -142,8 +142,8 @@ pub struct StreamGroup {
     /// Number of removals requested so far, and completed so far.
     removals: u64,
     removals_done: u64,
-    /// During replay: whether messages may be left that a deleted or changed consumer held.
-    may_have_left: bool,
+    /// During replay: the messages to remove at its end, after a change of retention or consumers.
+    deferred_release: Option<apply::Release>,
     changes_due: Option<u64>,
     /// Reason why the log refused messages, while later ones are still in flight.
     refusal: Option<String>,
@@ -195,7 +195,7 @@ impl StreamGroup {
             remove_again_due: None,
             removals: 0,
             removals_done: 0,
-            may_have_left: false,
+            deferred_release: None,
             changes_due: None,
             refusal: None,
             applied: LogIndex(0),
@@ -229,8 +229,8 @@ impl StreamGroup {
         self.stream.reset_overlay();
         self.stream.resume_upstreams();
         self.consumers.restored(self.stream.store.as_mut(), now);
-        if std::mem::take(&mut self.may_have_left) {
-            self.release_all();
+        if let Some(which) = self.deferred_release.take() {
+            self.release(which);
         }
         // Consumers in memory survive a change of leaders, since other servers have them.
         if self.replica.is_none() {

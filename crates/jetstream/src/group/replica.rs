@@ -5,6 +5,7 @@
 //!   replicate ─▶ follows ─▶ lead ─▶ leads ─▶ step_down ─▶ follows
 //! ```
 
+use natterjack_jsapi::GoTime;
 use natterjack_store::{EntryBody, LogIndex, seeded};
 
 use super::groups::Groups;
@@ -101,7 +102,7 @@ impl StreamGroup {
         // Open proposals of the previous leader will never be applied.
         self.stream.expiring = false;
         self.stream.rewind();
-        self.may_have_left = true;
+        self.deferred_release = Some(super::apply::Release::All);
         self.restored(now);
     }
 
@@ -182,6 +183,7 @@ impl StreamGroup {
         if !replica.leads && matches!(command, Command::Consumers { .. }) && seeded::has("acks-ignored") {
             return true;
         }
+        replica.consumers.now = GoTime(now.wall_ns);
         let moved = replica.consumers.apply(command);
         replica.consumers.groups.may_lack |= match command {
             Command::Config(_) => !replica.consumers.is_empty(),

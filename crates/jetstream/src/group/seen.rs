@@ -35,14 +35,15 @@ impl StreamGroup {
         };
         let of_group = self.consumer_group(id).map(|group| group.leader);
         let server = of_group.or_else(|| replica.consumers.lead(id).map(|lead| lead.server));
-        let info = info.or_else(|| {
+        let mut info = info.or_else(|| {
             let created = replica.consumers.created(id)?;
             let mut alone = served::none(self.names.clone(), replica.served.me);
             alone.apply_create(&created, self.stream.store.as_mut(), now);
             alone.info(id, now)
-        });
+        })?;
+        replica.consumers.add_activity(id, &mut info);
         Some(SeenConsumer {
-            info: info?,
+            info,
             server: server.filter(|server| *server != 0),
         })
     }

@@ -195,6 +195,18 @@ impl StreamGroup {
         Some((upstream.at.seq, safe))
     }
 
+    /// Acknowledges the messages up to `seq` for the consumer `id` of a mirror or source that has stored them. To be
+    /// called before the consumer is reset, which forgets them.
+    #[doc(hidden)]
+    pub fn confirm_copied(&mut self, id: u32, seq: u64, now: Now) {
+        for (first, last) in self
+            .consumers
+            .ack_copied(id, seq, self.stream.store.as_mut(), now)
+        {
+            self.let_go(first, last);
+        }
+    }
+
     /// Notes an error of the origin `key`, which is tried again later.
     pub fn upstream_failed(&mut self, key: &str, error: ApiError, now: Now) {
         if let Some(upstream) = self.stream.upstreams.iter_mut().find(|u| u.key == key) {

@@ -86,6 +86,14 @@ impl Reasons {
         self.excuses.contains(&Exclusion::Offline)
     }
 
+    /// Adds the reasons of another cluster.
+    #[doc(hidden)]
+    pub fn merge(&mut self, other: Self) {
+        self.excuses.extend(other.excuses);
+        self.missing.extend(other.missing);
+        self.unwanted.extend(other.unwanted);
+    }
+
     /// Error 10005, in nats-server's words.
     #[must_use]
     pub fn error(&self) -> ApiError {

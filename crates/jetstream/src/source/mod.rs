@@ -9,7 +9,7 @@ use natterjack_subject::names::name_hash;
 
 pub use durable::Copier;
 pub(crate) use durable::consumer_start;
-pub use external::{Arrived, RemoteSource, Request, removal};
+pub use external::{Arrived, COPIED, RemoteSource, Request, removal};
 
 /// Former name of [`RemoteSource`].
 #[deprecated(note = "renamed to `RemoteSource`")]

@@ -24,6 +24,18 @@ pub enum Start {
     Time(i64),
 }
 
+impl Start {
+    /// The start after sequence `seq` of the origin, or the configured one if that is 0.
+    pub(super) const fn after(seq: u64, source: &StreamSource) -> Self {
+        match source.opt_start_time {
+            _ if seq > 0 => Self::Seq(seq + 1),
+            _ if source.opt_start_seq > 0 => Self::Seq(source.opt_start_seq),
+            Some(time) => Self::Time(time.0),
+            None => Self::Seq(1),
+        }
+    }
+}
+
 /// A request for messages of an origin.
 #[derive(Debug, Clone)]
 pub struct Ask {
@@ -91,6 +103,8 @@ pub(crate) struct Upstream {
     began: Option<Seq>,
     /// Last sequence that was stored; unwanted messages are not.
     kept: u64,
+    /// Durable sequence after which it resumed.
+    pub(crate) resumed: u64,
     lag: u64,
     heard_ns: Option<u64>,
     error: Option<ApiError>,
@@ -130,6 +144,7 @@ impl Upstream {
             at,
             began: None,
             kept: 0,
+            resumed: 0,
             lag: 0,
             heard_ns: None,
             error: None,
@@ -155,12 +170,9 @@ impl Upstream {
     }
 
     fn start(&self) -> Start {
-        match (self.config.opt_start_time, self.began) {
-            _ if self.at.seq > 0 => Start::Seq(self.at.seq + 1),
-            _ if self.config.opt_start_seq > 0 => Start::Seq(self.config.opt_start_seq),
-            (Some(_), Some(began)) => Start::Seq(began.next().0),
-            (Some(time), None) => Start::Time(time.0),
-            (None, _) => Start::Seq(1),
+        match (Start::after(self.at.seq, &self.config), self.began) {
+            (Start::Time(_), Some(began)) => Start::Seq(began.next().0),
+            (start, _) => start,
         }
     }
 
@@ -190,6 +202,7 @@ impl Upstream {
         let follows = self.is_mirror || self.at.identity == page.identity || self.at.identity.is_empty();
         if !follows {
             self.at.seq = 0;
+            self.resumed = 0;
             self.began = None;
         } else if page.behind.is_some() {
             self.began = page.behind;
@@ -203,6 +216,7 @@ impl Upstream {
     /// Continues after `at`, which was reached before.
     pub(crate) fn resume(&mut self, at: Position) {
         self.kept = at.seq;
+        self.resumed = at.seq;
         self.at = at;
     }
 

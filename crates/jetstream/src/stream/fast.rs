@@ -57,7 +57,7 @@ impl<'a> FastReply<'a> {
             4 => Op::Ping,
             _ => return None,
         };
-        let seq = number(tokens.next()?).filter(|n| *n > 0)?;
+        let seq = number(tokens.next()?).filter(|n| (1..u64::MAX).contains(n))?;
         match op {
             Op::Start if seq > 1 => return None,
             Op::Append | Op::End if seq == 1 => return None,

@@ -9,6 +9,7 @@ mod dedup;
 pub(crate) mod fast;
 mod gather;
 mod id_ring;
+mod late_ttl;
 mod marker;
 mod publish;
 mod republish;
@@ -36,7 +37,7 @@ pub(crate) use gather::{Abandoned, Batches, Gathered, Held};
 pub use publish::{Incoming, Verdict};
 pub(crate) use sourced::Sourced;
 pub use text::has_api_level;
-pub(crate) use text::{header, push_header, value, without_api_level, without_request_info};
+pub(crate) use text::{header, open_headers, push_header, value, without_api_level, without_request_info};
 
 /// State of messages in flight, which are not applied yet.
 #[derive(Debug, Default)]
@@ -90,6 +91,7 @@ pub struct Stream {
     pub(crate) upstreams: Vec<Upstream>,
     /// Applied position in each origin.
     pub(crate) origins: BTreeMap<String, Position>,
+    pub(crate) late_ttls: late_ttl::LateTtls,
     pub(crate) applied: LogIndex,
     /// Whether the removal of expired messages is in flight.
     pub(crate) expiring: bool,
@@ -127,6 +129,7 @@ impl Stream {
             charge: Charge::default(),
             upstreams: Vec::new(),
             origins: BTreeMap::new(),
+            late_ttls: late_ttl::LateTtls::default(),
             applied: LogIndex(0),
             expiring: false,
         };
@@ -213,6 +216,7 @@ impl Stream {
     pub(crate) fn forget_followed(&mut self) {
         self.dedup = Dedup::default();
         self.origins.clear();
+        self.late_ttls = late_ttl::LateTtls::default();
         self.schedules = schedule::Schedules::default();
         self.starts_at_one = false;
     }

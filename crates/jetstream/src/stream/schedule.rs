@@ -17,6 +17,8 @@ use crate::cron::{self, BadSchedule};
 const PURGE: &[u8] = b"purge";
 /// Delay until a schedule is tried again whose message is damaged, or finds no room.
 const RETRY_DELAY_NS: i64 = 1_000_000_000;
+/// Retry delay for a due schedule while a message on its subject is not yet committed, nanoseconds.
+const IN_FLIGHT_DELAY_NS: i64 = 10_000_000;
 
 /// Schedules of a stream, by subject, and when each is due.
 #[derive(Debug, Default)]
@@ -32,7 +34,7 @@ impl Schedules {
         self.due.insert((at_ns, subject.to_vec()));
     }
 
-    fn remove(&mut self, subject: &[u8]) {
+    pub(crate) fn remove(&mut self, subject: &[u8]) {
         if let Some((_, at)) = self.by_subject.remove(subject) {
             self.due.remove(&(at, subject.to_vec()));
         }
@@ -215,7 +217,8 @@ impl Stream {
             self.schedules.remove(&subject);
             return Some(subject);
         }
-        let seq = self.store.last_for(&subject)?;
+        let known = self.schedules.by_subject.get(&subject).map(|(seq, _)| *seq);
+        let seq = known.or_else(|| self.store.last_for(&subject))?;
         let message = self.store.load(seq).ok()?;
         if let Ok(due) = due(message.headers(), record.ts_ns(), now.wall_ns) {
             self.schedules.set(&subject, seq, due.at_ns);
@@ -231,6 +234,15 @@ impl Stream {
         Ok((schedule, source.map(|seq| self.store.load(seq)).transpose()?))
     }
 
+    /// Whether a client's message follows the schedule `seq`. Older checkpoints still list such schedules.
+    fn is_ended(&mut self, subject: &[u8], seq: Seq) -> bool {
+        let later = self.store.last_for(subject).filter(|last| *last != seq);
+        later.is_some_and(|last| {
+            let last = self.store.load(last);
+            !last.is_ok_and(|last| value(last.headers(), headers::SCHEDULER).is_some())
+        })
+    }
+
     /// Publishes the message of the next due schedule; returns `false` if none is due.
     pub(crate) fn fire(
         &mut self,
@@ -241,11 +253,17 @@ impl Stream {
         let Some((subject, seq, at)) = self.schedules.pop(now.wall_ns) else {
             return false;
         };
-        // It was deleted, or its replacement is in flight.
-        if self.last_of(&subject) != seq {
-            if !super::is_stored(self.store.as_ref(), seq) {
-                self.schedules.remove(&subject);
-            }
+        if !super::is_stored(self.store.as_ref(), seq) {
+            self.schedules.remove(&subject);
+            return true;
+        }
+        // A message in flight may replace or end it.
+        if self.overlay.subjects.contains_key(subject.as_slice()) {
+            self.schedules
+                .set(&subject, seq, now.wall_ns.saturating_add(IN_FLIGHT_DELAY_NS));
+            return true;
+        }
+        if self.is_ended(&subject, seq) {
             return true;
         }
         let retry_ns = now.wall_ns.saturating_add(RETRY_DELAY_NS);

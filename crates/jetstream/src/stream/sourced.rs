@@ -78,7 +78,7 @@ impl Stream {
         }
         let at = self.origins.get(&upstream.key);
         at.filter(|at| at.identity == upstream.at.identity)
-            .map_or(0, |at| at.seq)
+            .map_or(upstream.resumed, |at| at.seq)
     }
 
     /// Flags and TTL of a message from an archive, whose rollup already happened.

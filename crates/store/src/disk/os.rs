@@ -67,7 +67,8 @@ impl Disk for OsDisk {
 
     fn free_bytes(&self, folder: &Path) -> Option<u64> {
         let figures = rustix::fs::statvfs(folder).ok()?;
-        Some(figures.f_bavail.saturating_mul(figures.f_frsize))
+        // ramfs and some FUSE file systems report no size.
+        (figures.f_blocks > 0).then(|| figures.f_bavail.saturating_mul(figures.f_frsize))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
@@ -246,6 +247,13 @@ impl DiskFile for OsFile {
 mod tests {
     use super::*;
     use crate::disk::{DIRECT_BYTES, read_open};
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(OsDisk.free_bytes(Path::new("/proc")), None);
+        assert!(OsDisk.free_bytes(&std::env::temp_dir()).is_some());
+    }
 
     #[test]
     fn reads_beside_direct_writes_succeed() {

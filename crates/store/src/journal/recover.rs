@@ -225,7 +225,11 @@ fn whole_until(found: &[Found], first: u64, synced: u64) -> usize {
     let mut next = first;
     for (n, item) in found.iter().enumerate() {
         let unsure = matches!(item.how, How::Guessed | How::Broken) && item.frame.lsn > synced;
-        let gap = item.frame.lsn != next;
+        // A file is synced before the next one begins, so the gap left by a freed file is never a torn write.
+        let follows_freed = item.frame.lsn == item.file_first
+            && item.frame.lsn > next
+            && found[..n].last().is_none_or(|before| before.file + 1 < item.file);
+        let gap = item.frame.lsn != next && !follows_freed;
         // Files in between may have been freed, but frames missing within a file were in it.
         let torn = item.frame.lsn > next.max(item.file_first) && item.frame.lsn - 1 > synced;
         if unsure || torn || (gap && next > synced) {
@@ -479,6 +483,8 @@ mod tests {
         assert_eq!(counted(&[(1, 1, 1), (3, 24, 24), (3, 24, 25)], 23), 3);
         // The last of a file that was freed may be newer than the mark of what follows.
         assert_eq!(counted(&[(1, 1, 1), (3, 31, 31)], 28), 2);
+        // So may all of its frames.
+        assert_eq!(counted(&[(1, 1, 1), (3, 3, 3)], 1), 2);
         // Data missing below the mark was on disk: that is damage, not a write that was cut short.
         assert_eq!(counted(&[(1, 1, 1), (1, 1, 3), (1, 1, 4)], 3), 3);
     }

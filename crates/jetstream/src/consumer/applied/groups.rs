@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use natterjack_jsapi::consumer::ConsumerConfig;
+use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 
 use super::super::checkpoint::{Kept, put, take, take_created};
 use super::super::grouped::{ConsumerGroup, GroupChange, OWN_GROUP, Progress, Step, Summary};
@@ -87,6 +87,14 @@ impl Applied {
             return false;
         };
         progress.shorten(&mut consumer.last_list);
+        let (old, new) = (&consumer.state, &progress.state);
+        if new.next_cseq > old.next_cseq {
+            consumer.activity.delivered = Some(self.now);
+        }
+        let has_acks = new.floor.consumer > old.floor.consumer || new.pending.len() < old.pending.len();
+        if has_acks && consumer.config.ack_policy != AckPolicy::None {
+            consumer.activity.acked = Some(self.now);
+        }
         consumer.state = State {
             lead: consumer.state.lead,
             ..progress.state

@@ -98,6 +98,14 @@ pub(super) fn check_flow_ack(config: &mut ConsumerConfig, around: &Surroundings<
         errors::CONSUMER_ACK_FC_REQUIRES_PUSH,
     )?;
     when(!config.flow_control, errors::CONSUMER_ACK_FC_REQUIRES_FC)?;
+    if config.idle_heartbeat != FLOW_ACK_HEARTBEAT {
+        if around.pedantic {
+            return Err(errors::stream_invalid_config(
+                "flow control ack policy heartbeat needs to be 1s",
+            ));
+        }
+        config.idle_heartbeat = FLOW_ACK_HEARTBEAT;
+    }
     when(
         config.max_ack_pending <= 0,
         errors::CONSUMER_ACK_FC_REQUIRES_MAX_ACK_PENDING,
@@ -110,13 +118,5 @@ pub(super) fn check_flow_ack(config: &mut ConsumerConfig, around: &Surroundings<
         config.max_deliver > 0,
         errors::CONSUMER_ACK_FC_REQUIRES_NO_MAX_DELIVER,
     )?;
-    if config.idle_heartbeat != FLOW_ACK_HEARTBEAT {
-        if around.pedantic {
-            return Err(errors::stream_invalid_config(
-                "flow control ack policy heartbeat needs to be 1s",
-            ));
-        }
-        config.idle_heartbeat = FLOW_ACK_HEARTBEAT;
-    }
     Ok(())
 }

@@ -444,6 +444,30 @@ fn a_source_of_some_subjects_leaves_the_others() {
 }
 
 #[test]
+fn confirmed_copies_leave_at_a_reconnect() {
+    for retention in [Retention::WorkQueue, Retention::Interest] {
+        let mut play = Play::new(retention);
+        play.admit(0, Kind::Copier, 0, ConsumerAction::default());
+        let id = play.clients[&0].id;
+        for n in 1..=5 {
+            // As if a crash had lost the record of the later deliveries.
+            let world = play.world();
+            world.group.consumers().on_interest(id, world.now, n < 3);
+            play.publish("s.a", &[], None);
+        }
+        let world = play.world();
+        world.group.confirm_copied(id, 9, world.now);
+        world.settle();
+        assert_eq!(world.group.state().messages, 5, "9 is of another stream");
+        world.group.confirm_copied(id, 4, world.now);
+        world.group.lend(id, 5, world.now);
+        world.settle();
+        let state = world.group.state();
+        assert_eq!((state.messages, state.first_seq), (1, 5));
+    }
+}
+
+#[test]
 fn messages_taken_before_a_reconnect_leave_with_the_next_ack() {
     let mut play = Play::new(Retention::WorkQueue);
     play.admit(0, Kind::Copier, 0, ConsumerAction::default());

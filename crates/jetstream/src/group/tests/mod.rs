@@ -20,6 +20,7 @@ mod sourced;
 mod special;
 mod stalls;
 mod told;
+mod updates;
 mod waits;
 mod work;
 

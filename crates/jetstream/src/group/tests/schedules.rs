@@ -128,3 +128,19 @@ fn the_target_of_a_schedule_is_transformed() {
     world.pass(SECOND);
     assert_eq!((count(&world, "s.run"), count(&world, "s.in.run")), (0, 1));
 }
+
+#[test]
+fn only_a_clients_message_ends_the_schedule_of_its_subject() {
+    let mut world = World::new(scheduling);
+    send(&mut world, "s.timer", EVERY_SECOND);
+    send(&mut world, "s.first", &EVERY_SECOND.replace("s.run", "s.timer"));
+    world.settle();
+    (0..50).for_each(|_| world.pass(SECOND / 10));
+    assert!(count(&world, "s.timer") > 3);
+    let runs = count(&world, "s.run");
+    assert!(runs >= 3, "{runs} runs");
+    send(&mut world, "s.timer", "");
+    world.settle();
+    (0..50).for_each(|_| world.pass(SECOND / 10));
+    assert_eq!(count(&world, "s.run"), runs);
+}

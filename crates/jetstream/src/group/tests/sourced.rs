@@ -37,7 +37,7 @@ fn sourcing(config: &mut StreamConfig) {
 }
 
 /// Asks and takes until there is nothing more.
-fn follow(world: &mut World, origin: &mut World) {
+pub(super) fn follow(world: &mut World, origin: &mut World) {
     let key = world.group.upstream_keys().next().unwrap().to_owned();
     for _ in 0..100 {
         let Next::Read(ask) = world.group.ask_upstream(&key, world.now) else {

@@ -140,6 +140,20 @@ pub enum Create {
 /// # Errors
 /// The first refusal, in nats-server's order.
 pub fn check_create(name: &str, request: &StreamRequest, context: &Context<'_>) -> Result<Create, ApiError> {
+    check_create_with(name, request, context, |_| Ok(()))
+}
+
+/// As [`check_create`] on a single server, where a lack of room for `max_bytes` comes before mistakes in the configuration.
+///
+/// # Errors
+/// The first refusal, in nats-server's order.
+#[doc(hidden)]
+pub fn check_create_with(
+    name: &str,
+    request: &StreamRequest,
+    context: &Context<'_>,
+    has_room: impl FnOnce(&StreamConfig) -> Result<(), ApiError>,
+) -> Result<Create, ApiError> {
     let wanted = &request.config;
     check_named(name, wanted)?;
     if wanted.sealed {
@@ -152,6 +166,9 @@ pub fn check_create(name: &str, request: &StreamRequest, context: &Context<'_>) 
         .environment
         .allowances
         .check_count(wanted, context.streams)?;
+    if wanted.max_bytes > 0 {
+        has_room(wanted)?;
+    }
     let mut config = check(wanted, context)?;
     if config.num_replicas > 1 && !context.environment.clustered {
         return Err(errors::STREAM_REPLICAS_NOT_SUPPORTED);

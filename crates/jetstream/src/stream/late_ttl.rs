@@ -1,0 +1,84 @@
+//! TTLs of messages that were stored before the stream allowed them. The store does not know these.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use natterjack_jsapi::headers;
+use natterjack_store::record::TTL_NEVER;
+use natterjack_store::{Due, MsgStore, RecordView, Seq};
+use natterjack_subject::FilterSet;
+
+use super::text::{parse_ttl, value};
+use super::{Stream, is_stored};
+
+/// Messages with a TTL header that their records do not reflect.
+#[derive(Debug, Default)]
+pub(crate) struct LateTtls {
+    /// Their expiry times, nanoseconds since the Unix epoch.
+    expiries: BTreeSet<(i64, Seq)>,
+    /// The last one ever found. Checkpoints keep it, so that a restart searches no further.
+    pub(crate) last: Seq,
+}
+
+impl LateTtls {
+    /// Records `record` if it is such a message.
+    pub(crate) fn note(&mut self, record: RecordView<'_>) {
+        if record.ttl_s() > 0 {
+            return;
+        }
+        let ttl = value(record.headers(), headers::TTL).and_then(parse_ttl);
+        if let Some(seconds) = ttl.filter(|ttl| *ttl > 0 && *ttl != TTL_NEVER) {
+            let at_ns = record.ts_ns().saturating_add(i64::from(seconds) * 1_000_000_000);
+            self.expiries.insert((at_ns, record.seq()));
+            self.last = self.last.max(record.seq());
+        }
+    }
+
+    /// Searches the messages up to `last`.
+    pub(crate) fn search(&mut self, store: &dyn MsgStore, last: Seq) {
+        store.scan(&FilterSet::all(), store.state().first_seq, &mut |passing| {
+            let record = passing.record();
+            if record.seq() > last {
+                return ControlFlow::Break(());
+            }
+            self.note(record);
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// Drops the earliest entries while their messages are gone. Returns the next expiry.
+    pub(crate) fn next_ns(&mut self, store: &dyn MsgStore) -> Option<i64> {
+        loop {
+            let (at_ns, seq) = *self.expiries.first()?;
+            if is_stored(store, seq) {
+                return Some(at_ns);
+            }
+            self.expiries.pop_first();
+        }
+    }
+}
+
+impl Stream {
+    /// When the next message expires, nanoseconds since the Unix epoch.
+    pub(crate) fn next_expiry_ns(&mut self) -> Option<i64> {
+        let late = self.late_ttls.next_ns(self.store.as_ref());
+        self.store.next_expiry_ns().into_iter().chain(late).min()
+    }
+
+    /// At most `max` expired messages, in order.
+    pub(crate) fn expired(&mut self, now_ns: i64, max: usize) -> Vec<Due> {
+        let mut due = self.store.due(now_ns, max);
+        if self
+            .late_ttls
+            .next_ns(self.store.as_ref())
+            .is_some_and(|at_ns| at_ns <= now_ns)
+        {
+            let late = self.late_ttls.expiries.range(..=(now_ns, Seq(u64::MAX)));
+            let late = late.take(max.saturating_sub(due.len()));
+            due.extend(late.map(|(_, seq)| Due { seq: *seq, ttl: true }));
+            due.sort_unstable_by_key(|due| due.seq);
+            due.dedup_by_key(|due| due.seq);
+        }
+        due
+    }
+}

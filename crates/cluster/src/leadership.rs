@@ -51,7 +51,10 @@ pub fn successors(
     };
     let preferred = &placement.preferred;
     if !preferred.is_empty() {
-        let Some(peer) = peers.iter().find(|peer| peer.name == *preferred) else {
+        let Some(peer) = peers
+            .iter()
+            .find(|peer| peer.name == *preferred && (peer.id == me || voters.contains(&peer.id)))
+        else {
             return refuse(format!("preferred server {preferred:?} not known"));
         };
         if peer.id == me {
@@ -98,5 +101,7 @@ mod tests {
         assert_eq!(text("n1"), r#"preferred server "n1" is already leader"#);
         assert_eq!(text("x"), r#"preferred server "x" not known"#);
         assert_eq!(text("n4"), "no replacement peer connected");
+        let outside = successors(&peers, 1, &[1, 2].into(), Some(&preferred("n3"))).unwrap_err();
+        assert_eq!(outside.description, r#"preferred server "n3" not known"#);
     }
 }

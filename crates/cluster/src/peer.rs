@@ -12,6 +12,10 @@ pub const LEVEL_RECOVERY: u32 = 3;
 
 /// Another server with JetStream, or this one.
 #[derive(Debug, Clone, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts from its heartbeat"
+)]
 pub struct Peer {
     /// Its number in groups.
     pub id: ServerId,
@@ -33,6 +37,9 @@ pub struct Peer {
     pub lost_hubs: BTreeSet<String>,
     /// Protocol level that it understands; 0 if it was never heard.
     pub level: u32,
+    /// Whether it is a leaf node, which follows the meta group without a vote: edge sites go offline, and must not cost the hub
+    /// its quorum.
+    pub is_observer: bool,
 }
 
 impl Peer {

@@ -120,6 +120,10 @@ impl ServerDisk {
         }
     }
 
+    pub(crate) fn is_harmed(&self) -> bool {
+        self.state.lock().is_harmed
+    }
+
     pub(crate) fn journal_files(&self) -> usize {
         let files = self.state.lock().disk.files();
         files

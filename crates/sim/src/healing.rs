@@ -47,17 +47,28 @@ pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()>
     };
     demand(world, || require(go_on(), "publishers do not go on")).await?;
     is_published.store(true, Ordering::Relaxed);
-    demand(world, || {
+    let is_done = || {
         is_drained(world)
             .and_then(|()| is_settled(world))
             .and_then(|()| agree(world))
-    })
-    .await?;
+    };
+    demand(world, is_done).await?;
+    scrub(world);
+    demand(world, is_done).await?;
     world
         .checks()
         .note(format_args!("healed after {:?}", now() - begin));
     compare(world);
     Some(())
+}
+
+/// Reads all messages on faulty disks, like the store's daily scrub: corruption is detected and repaired only once it is read.
+fn scrub(world: &World) {
+    for (id, site) in world.streams().iter().flat_map(|spec| world.sites(spec.id)) {
+        if world.disk(id).is_harmed() {
+            site.with(|site, _| drop(site.content()));
+        }
+    }
 }
 
 fn describe(world: &World) -> String {

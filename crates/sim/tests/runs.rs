@@ -31,3 +31,16 @@ fn operator_actions_under_steady_load_lose_nothing() {
         assert_eq!(run_at(seed, Pace::Steady, false).broken, None, "seed {seed}");
     }
 }
+
+/// The only two disks with a new leader's blank entry are wiped. The third has every message.
+#[test]
+fn a_destroyed_blank_entry_loses_no_message() {
+    let report = run(3672, false);
+    assert_eq!((report.broken, report.forfeited), (None, 0));
+}
+
+/// One replica reads a stale block, and no client reads those messages again.
+#[test]
+fn damage_that_only_the_daily_check_finds_is_repaired() {
+    assert_eq!(run(4548, false).broken, None);
+}

@@ -40,7 +40,7 @@ pub async fn choose_near<N: Node>(
     match choose_in(node, cluster, server, config, &[], &[]).await {
         Ok(chosen) => Ok(chosen),
         Err(reasons) if is_named => Err(reasons.error()),
-        Err(reasons) => choose_outside(node, cluster, config, &reasons).await,
+        Err(reasons) => choose_outside(node, cluster, config, reasons).await,
     }
 }
 
@@ -59,31 +59,33 @@ pub(crate) async fn choose_for_move<N: Node>(
     let cluster = cluster_of(node, keep, &[gone]).unwrap_or_else(|| node.settings().cluster);
     match choose_in(node, &cluster, None, &config, keep, &[gone]).await {
         Ok(chosen) => Ok(chosen),
-        Err(reasons) => choose_outside(node, &cluster, &config, &reasons).await,
+        Err(reasons) => choose_outside(node, &cluster, &config, reasons).await,
     }
 }
 
 /// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream for `reasons`.
 ///
 /// # Errors
-/// That refusal if there is none, or if `cluster` lacks servers that are only offline: a second of silence must not put a
+/// The reasons of all clusters if there is none. That refusal if `cluster` lacks servers that are only offline: a second of silence must not put a
 /// stream into another region for good.
 async fn choose_outside<N: Node>(
     node: &N,
     cluster: &str,
     config: &StreamConfig,
-    reasons: &Reasons,
+    mut reasons: Reasons,
 ) -> Result<Vec<ServerId>, ApiError> {
     if reasons.has_offline() {
         return Err(reasons.error());
     }
-    let peers = node.peers().into_iter();
+    // A leaf node gets only streams that are placed on it or created by its clients.
+    let peers = node.peers().into_iter().filter(|peer| !peer.is_observer);
     let mut others: BTreeSet<String> = peers.map(|peer| peer.cluster).collect();
     // A server that was announced and never reached has no cluster.
     others.retain(|other| !other.is_empty() && other != cluster);
     for other in &others {
-        if let Ok(chosen) = choose_in(node, other, None, config, &[], &[]).await {
-            return Ok(chosen);
+        match choose_in(node, other, None, config, &[], &[]).await {
+            Ok(chosen) => return Ok(chosen),
+            Err(more) => reasons.merge(more),
         }
     }
     Err(reasons.error())

@@ -42,7 +42,7 @@ impl View {
     }
 }
 
-/// The meta group's members once the `online` servers have joined. Every server votes, as on nats-server, so any majority can
+/// The meta group's members once the `online` servers have joined. Every server but an observer votes, as on nats-server, so any majority can
 /// go on and any server can lead. An offline member stays until it is removed.
 pub(super) fn with_servers(members: &Members, online: &BTreeSet<ServerId>) -> Members {
     let voters = members.voters.last().cloned().unwrap_or_default();

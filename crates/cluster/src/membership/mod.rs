@@ -54,12 +54,17 @@ impl State {
     }
 }
 
-/// The cluster of each online server with JetStream.
-fn candidates(peers: Vec<Peer>) -> BTreeMap<ServerId, String> {
-    let online = peers
+/// The online servers with JetStream.
+fn online(peers: Vec<Peer>) -> impl Iterator<Item = Peer> {
+    peers
         .into_iter()
-        .filter(|peer| peer.is_online && peer.has_jetstream);
-    online.map(|peer| (peer.id, peer.cluster)).collect()
+        .filter(|peer| peer.is_online && peer.has_jetstream)
+}
+
+/// The cluster of each server that can take part in a bootstrap.
+fn candidates(peers: Vec<Peer>) -> BTreeMap<ServerId, String> {
+    let voters = online(peers).filter(|peer| !peer.is_observer);
+    voters.map(|peer| (peer.id, peer.cluster)).collect()
 }
 
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
@@ -156,9 +161,10 @@ pub(crate) fn commit_bootstrap(node: &impl Node, from: ServerId, servers: &BTree
     joins
 }
 
-/// Makes every online server a voter, except those that have or may have a meta group of their own.
+/// Makes every online server a member, except those that have or may have a meta group of their own.
 async fn add_servers<N: Node>(node: &N) {
-    let (meta, mut online) = (node.meta(), candidates(node.peers()));
+    let meta = node.meta();
+    let mut online: BTreeMap<ServerId, Peer> = online(node.peers()).map(|peer| (peer.id, peer)).collect();
     let known = meta.status().members.all();
     let new = online.keys().copied().filter(|id| !known.contains(id)).collect();
     let (answers, own) = (
@@ -166,14 +172,24 @@ async fn add_servers<N: Node>(node: &N) {
         node.settings().cluster,
     );
     // A server with another cluster id does not answer, nor does one that is starting. Both are asked again.
-    online.retain(|id, cluster| {
-        let is_ours =
-            |theirs: &BTreeSet<ServerId>| *cluster == own || theirs.is_empty() || !theirs.is_disjoint(&known);
+    online.retain(|id, peer| {
+        let is_ours = |theirs: &BTreeSet<ServerId>| {
+            peer.cluster == own || theirs.is_empty() || !theirs.is_disjoint(&known)
+        };
         (known.contains(id) || answers.get(id).is_some_and(is_ours))
             && meta.membership.lock().may_join(*id, meta.uptime())
     });
     let members = meta.status().members;
-    let wanted = with_servers(&members, &online.into_keys().collect());
+    let ids = |is_observer| {
+        let peers = online
+            .values()
+            .filter(move |peer| peer.is_observer == is_observer);
+        peers.map(|peer| peer.id)
+    };
+    let mut wanted = with_servers(&members, &ids(false).collect());
+    wanted
+        .learners
+        .extend(ids(true).filter(|id| !members.is_voter(*id)));
     if wanted != members
         && let Err(error) = meta.member().change(&wanted).await
     {

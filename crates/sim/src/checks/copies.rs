@@ -12,6 +12,8 @@ use crate::world::World;
 pub(crate) struct Copies {
     /// The group of each stream, and its last committed entry with content.
     committed: BTreeMap<u64, (u64, Position)>,
+    /// The last committed entry without content of each group, and the group's key in the checks of logs.
+    without_content: BTreeMap<u64, (Position, u64)>,
     pub(crate) forfeited: BTreeSet<u64>,
     /// Streams, and servers that the operator has taken out of them while they may have been offline.
     pub(crate) abandoned: BTreeSet<(u64, ServerId)>,
@@ -21,6 +23,11 @@ impl Copies {
     pub(crate) fn commit(&mut self, stream: u64, group: u64, at: Position) {
         let last = self.committed.entry(stream).or_default();
         *last = (group, at).max(*last);
+    }
+
+    pub(crate) fn commit_without_content(&mut self, group: u64, key: u64, at: Position) {
+        let last = self.without_content.entry(group).or_default();
+        *last = (at, key).max(*last);
     }
 }
 
@@ -56,6 +63,24 @@ impl World {
     pub(crate) fn forfeit(&self, stream: u64) {
         self.checks().note(format_args!("stream {stream} is forfeited"));
         self.checks().copies.lock().forfeited.insert(stream);
+    }
+
+    /// Lets a group commit other entries in place of those without content, if the operator has destroyed their last copy.
+    pub(crate) fn forget_destroyed_entries(&self) {
+        let copies = self.checks().copies.lock();
+        for (&group, &(at, key)) in &copies.without_content {
+            if self
+                .ids()
+                .into_iter()
+                .any(|id| self.disk(id).durable(group) >= Some(at))
+            {
+                continue;
+            }
+            let content = copies.committed.values().find(|(other, _)| *other == group);
+            let kept = content.map(|(_, at)| at.index).unwrap_or_default();
+            self.checks().logs.lock().forget_after(key, kept);
+            self.checks().digests.lock().forget_after(key, kept);
+        }
     }
 
     /// Checks that server `id` may delete its replica of `group`. This holds for copies that were given up too.

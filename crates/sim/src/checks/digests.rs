@@ -21,6 +21,10 @@ impl Digests {
         self.damaged = Some(server);
     }
 
+    pub(crate) fn forget_after(&mut self, group: u64, kept: LogIndex) {
+        self.seen.retain(|(other, at), _| *other != group || *at <= kept);
+    }
+
     /// Notes that `server` has applied `group`'s log up to `at`, and the `digest` of its state then.
     pub(crate) fn applied(&mut self, group: u64, at: LogIndex, digest: u64, server: ServerId) -> Held {
         if self.damaged == Some(server) {

@@ -84,6 +84,11 @@ impl Logs {
         ))
     }
 
+    pub(crate) fn forget_after(&mut self, group: u64, kept: LogIndex) {
+        self.committed
+            .retain(|(other, at), _| *other != group || *at <= kept);
+    }
+
     /// Entries committed in all groups.
     pub(crate) fn count(&self) -> usize {
         self.committed.len()

@@ -76,6 +76,7 @@ fn replace_disk(world: &World, id: ServerId, image: Image) -> bool {
     only_here.into_iter().for_each(|stream| world.forfeit(stream));
     allow_repeats(world);
     world.disk(id).replace(image);
+    world.forget_destroyed_entries();
     true
 }
 

@@ -332,7 +332,10 @@ impl Site {
                         .for_each(|(_, record)| self.check_subject(record.subject()));
                 }
             }
-            What::Blank { .. } | What::Members(_) => self.note(format_args!("applies {at} {what:?}")),
+            What::Blank { .. } | What::Members(_) => {
+                checks.copies.lock().commit_without_content(group, key, at);
+                self.note(format_args!("applies {at} {what:?}"));
+            }
         }
         if at.index.0.is_multiple_of(COMPARED) && self.group.store().state().last_seq > Seq::ZERO {
             let is_same = checks

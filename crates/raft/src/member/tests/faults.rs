@@ -319,3 +319,30 @@ fn members_that_lost_their_votes_elect_in_a_later_term_than_their_logs() {
         }
     });
 }
+
+#[test]
+fn a_longer_log_of_an_earlier_epoch_does_not_follow_a_promoted_member() {
+    SimRuntime::with_seed(1).block_on(async {
+        let world = World::<Words>::form(&ALL).await;
+        world.agreed().await;
+        let leader = world.leader().await;
+        let survivor = 1 + leader % 3;
+        world.isolate(survivor);
+        world.publish_until_taken(b"only on the others").await;
+        let stopped = world.member(survivor).unwrap();
+        stopped.stop().await;
+        stopped.promote(stopped.last().unwrap(), 1).await.unwrap();
+        world.start(survivor).await;
+        let (old, promoted) = (world.member(leader).unwrap(), world.member(survivor).unwrap());
+        world
+            .until("the promoted member leads", || promoted.status().leads)
+            .await;
+        let last = old.last();
+        world.heal();
+        let wanted = Members::voting([survivor, leader]);
+        let _unfinished = SimRuntime::timeout(ms(2000), promoted.change(&wanted)).await;
+        assert!(old.is_superseded());
+        assert_eq!((old.epoch(), old.last()), (0, last));
+        assert!(promoted.status().leads);
+    });
+}

@@ -56,7 +56,9 @@ fn streams_of_the_notes() {
 fn templates_of_the_notes() {
     let server = Server::start();
     let line = "str template add ORDERS --subjects 'ORDERS.*' --max-streams 10 --max-msgs=-1 --storage file --discard old";
-    let said = run(&server, line);
+    let line = format!("{line} --ack --max-consumers 3 --deny-purge");
+    let said = run(&server, &line);
+    assert!(!said.err.contains("unexpected argument"), "{}", said.err);
     if said.code == 0 {
         ok(&server, "pub -J ORDERS.new one");
         assert_eq!(ok(&server, "str ls -n").lines().count(), 1);

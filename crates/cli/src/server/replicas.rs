@@ -246,7 +246,7 @@ async fn answers(session: &Session, of_consumers: bool) -> anyhow::Result<Vec<Va
 
 /// Health of `replica`, as its server says it.
 async fn health(session: &Session, replica: &Replica<'_>) -> anyhow::Result<String> {
-    let mut question = json!({"account": replica.account["name"], "stream": replica.stream["name"]});
+    let mut question = json!({"account": replica.account["id"], "stream": replica.stream["name"]});
     if !replica.consumer.is_null() {
         question["consumer"] = replica.consumer["name"].clone();
     }

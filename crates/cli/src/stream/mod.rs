@@ -107,15 +107,24 @@ async fn add(session: &Session) -> anyhow::Result<()> {
     create(session, config).await
 }
 
+/// Carries out `--validate` or `--output` for `config`. Returns whether one was given, so that nothing is created.
+fn is_dry_run(session: &Session, config: &Value) -> anyhow::Result<bool> {
+    if session.args.on("validate") {
+        session.out.json(config)?;
+        typed::<natterjack_jsapi::stream::StreamConfig>(config)?;
+        say!(session, "\nThe configuration is valid")?;
+    } else if let Some(file) = session.args.filled("output") {
+        std::fs::write(file, serde_json::to_vec_pretty(config)?)?;
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}
+
 async fn create(session: &Session, config: Value) -> anyhow::Result<()> {
     let name = token(config["name"].as_str().unwrap_or_default())?.to_owned();
-    if session.args.on("validate") {
-        session.out.json(&config)?;
-        typed::<natterjack_jsapi::stream::StreamConfig>(&config)?;
-        return Ok(say!(session, "\nThe configuration is valid")?);
-    }
-    if let Some(file) = session.args.filled("output") {
-        return Ok(std::fs::write(file, serde_json::to_vec_pretty(&config)?)?);
+    if is_dry_run(session, &config)? {
+        return Ok(());
     }
     let info = session.api(&format!("STREAM.CREATE.{name}"), &config).await?;
     if !session.out.json {

@@ -42,6 +42,9 @@ async fn add(session: &Session) -> anyhow::Result<()> {
     let name = session.need("template", "Name of the template")?;
     let mut config = config::template(&session.args)?;
     config["name"] = "".into();
+    if super::is_dry_run(session, &config)? {
+        return Ok(());
+    }
     let most = session.args.number("max-streams")?.unwrap_or(-1);
     let most = u32::try_from(most).unwrap_or(u32::MAX);
     let body = json!({"name": name, "config": config, "max_streams": most});

@@ -132,12 +132,13 @@ fn an_import_needs_the_exporters_token() -> Outcome {
             token(signer, &to.public_key(), "activation", nats, json!({}))
         };
         let stranger = KeyPair::new_account();
+        // `None`: an activation that does not fit its import invalidates the whole account.
         for (activation, works) in [
-            (String::new(), false),
-            (permit(&stranger, "a.>", &web)?, false),
-            (permit(&shop, "a.b", &web)?, false),
-            (permit(&shop, "a.>", &stranger)?, false),
-            (permit(&shop, "a.>", &web)?, true),
+            (String::new(), Some(false)),
+            (permit(&stranger, "a.>", &web)?, None),
+            (permit(&shop, "a.b", &web)?, None),
+            (permit(&shop, "a.>", &stranger)?, None),
+            (permit(&shop, "a.>", &web)?, Some(true)),
         ] {
             let import = json!([{
                 "account": shop.public_key(), "subject": "a.>", "type": "stream", "token": activation,
@@ -149,7 +150,12 @@ fn an_import_needs_the_exporters_token() -> Outcome {
                     .and_then(|text| Ok(ConnectOptions::with_credentials(&text)?));
                 async { Outcome::Ok(options?.connect(server.url()).await?) }
             };
-            let (seller, buyer) = (connect(&shop).await?, connect(&web).await?);
+            let (seller, buyer) = (connect(&shop).await?, connect(&web).await);
+            let Some(works) = works else {
+                assert!(buyer.is_err(), "{activation}");
+                continue;
+            };
+            let buyer = buyer?;
             let mut heard = buyer.subscribe(">").await?;
             buyer.request("$SYS.REQ.USER.INFO", "".into()).await?;
             seller.publish("a.secret", "x".into()).await?;

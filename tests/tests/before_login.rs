@@ -212,7 +212,10 @@ async fn gateway_gossip_before_a_route_login_is_refused() -> Outcome {
     stranger
         .send(b"INFO {\"server_id\":\"X\",\"gateway\":\"B\"}\r\nPING\r\n")
         .await?;
-    assert_eq!(stranger.until_closed().await?, "");
+    assert_eq!(
+        stranger.until_closed().await?,
+        "-ERR 'Authorization Violation'\r\n"
+    );
     Ok(())
 }
 

@@ -5,6 +5,7 @@ mod cluster_accounts;
 mod cluster_requests;
 mod consumer_groups;
 mod consumer_leaders;
+mod consumer_replicas;
 mod copies;
 mod failover;
 #[cfg(target_os = "linux")]

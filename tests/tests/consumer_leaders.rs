@@ -359,7 +359,11 @@ fn each_server_shows_the_consumers_of_its_replica() -> Outcome {
             })
             .await?;
             let shown = &detail["consumer_detail"][0];
-            assert_eq!((&shown["name"], &shown["num_pending"]), (&json!("c"), &json!(6)));
+            let backlog = if name == first { 6 } else { 0 };
+            assert_eq!(
+                (&shown["name"], &shown["num_pending"]),
+                (&json!("c"), &json!(backlog))
+            );
             assert_eq!(shown["cluster"]["leader"], json!(first), "at {name}");
             assert_eq!(
                 shown["cluster"]["leader_since"].is_string(),

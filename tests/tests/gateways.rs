@@ -563,3 +563,25 @@ fn an_old_cluster_gets_everything_until_it_sends_its_interest() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_shared_request_names_the_other_clusters() -> Outcome {
+    run_within(Duration::from_secs(90), async {
+        let accounts = "accounts {
+            A { users: [ {user: a, password: a} ], exports: [ {service: help} ] }
+            B { users: [ {user: b, password: b} ], imports: [ {service: {account: A, subject: help}, share: true} ] } }";
+        for (first, second) in pairs() {
+            let servers = clusters(&[(first, "a1", "A"), (second, "b1", "B")], accounts, "").await?;
+            connected(&servers[0], 1).await?;
+            let (service, asker) = (client(&servers[0], "a").await?, client(&servers[0], "b").await?);
+            let mut requests = service.subscribe("help").await?;
+            settled(&service).await?;
+            asker.publish("help", "".into()).await?;
+            let headers = requests.next().await.and_then(|request| request.headers);
+            let headers = headers.ok_or("no headers")?;
+            let info = headers.get("Nats-Request-Info").ok_or("no info")?.as_str();
+            assert!(info.contains(r#""cluster":"A","alts":["B"]"#), "{info}");
+        }
+        Ok(())
+    })
+}

@@ -110,3 +110,23 @@ fn a_responder_on_another_server_is_named() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn an_answer_after_the_requester_gave_up_is_a_timeout() -> Outcome {
+    run(async {
+        let server = Server::with_config(ACCOUNTS).await?;
+        let service = options("a").connect(server.url()).await?;
+        let asker = options("b").connect(server.url()).await?;
+        let mut results = service.subscribe("results").await?;
+        let mut requests = service.subscribe("help").await?;
+        settled(&service).await?;
+        let mut inbox = asker.subscribe("inbox").await?;
+        asker.publish_with_reply("help", "inbox", "".into()).await?;
+        let reply = requests.next().await.and_then(|request| request.reply);
+        inbox.unsubscribe().await?;
+        settled(&asker).await?;
+        service.publish(reply.ok_or("no reply")?, "".into()).await?;
+        assert_eq!(result(&mut results).await?["status"], 408);
+        Ok(())
+    })
+}

@@ -4,8 +4,11 @@
 mod gateways;
 mod gateways_streams;
 mod leafnodes_acks;
+mod leafnodes_extension;
 mod leafnodes_migrate;
+mod leafnodes_routing;
 mod leafnodes_websocket;
+mod replies;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

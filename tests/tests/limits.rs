@@ -42,6 +42,18 @@ fn a_stranger_may_send_only_so_much() -> Outcome {
 }
 
 #[test]
+fn a_publish_right_behind_the_login_is_not_limited() -> Outcome {
+    run(async {
+        let server = Server::with_config("pre_auth_max_bytes: 1000\nauthorization { token: t }\n").await?;
+        let mut raw = RawConnection::open(server.address()).await?;
+        let publish = format!("PUB a 2000\r\n{}\r\nPING\r\n", "x".repeat(2_000));
+        raw.send(&[CONNECT, publish.as_bytes()].concat()).await?;
+        assert_eq!([raw.line().await?, raw.line().await?], ["PONG", "PONG"]);
+        Ok(())
+    })
+}
+
+#[test]
 fn unauthenticated_connections_of_one_address_are_limited() -> Outcome {
     run(async {
         let config = "pre_auth_max_connections_per_ip: 1\nauthorization { token: t, timeout: 30 }\n";

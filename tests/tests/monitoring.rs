@@ -329,3 +329,24 @@ fn console_with_a_trailing_slash_is_redirected() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn pages_have_tags_and_take_nats_servers_options() -> Outcome {
+    run(async {
+        let server =
+            Server::with_config("http_port: -1, server_tags: [east], server_metadata { row: \"4\" }").await?;
+        let _older = connect(&server, "older").await?;
+        let mut younger = connect(&server, "younger").await?;
+        younger.send(b"SUB a 1\r\nPING\r\n").await?;
+        assert_eq!(younger.line().await?, "PONG");
+        let varz = read(&server, "/varz").await?;
+        assert_eq!(
+            (&varz["tags"], &varz["metadata"]),
+            (&json!(["east"]), &json!({"row": "4"}))
+        );
+        assert_eq!(read(&server, "/subsz?subs=1&limit=0").await?["limit"], 1024);
+        let connz = read(&server, "/connz?state=OPEN&sort=uptime").await?;
+        assert_eq!(connz["connections"][0]["name"], "of younger");
+        Ok(())
+    })
+}

@@ -31,14 +31,23 @@ pub(crate) async fn address(server: &Server) -> Outcome<String> {
 pub(crate) struct Client(TcpStream);
 
 impl Client {
+    /// Connects without a CONNECT.
+    pub(crate) async fn open(address: &str) -> Outcome<Self> {
+        Ok(Self(TcpStream::connect(address).await?))
+    }
+
+    pub(crate) async fn write(&mut self, bytes: &[u8]) -> Outcome {
+        Ok(self.0.write_all(bytes).await?)
+    }
+
     /// Logs in; `clean` ends the session with the connection. Says whether there was one.
     pub(crate) async fn join(address: &str, id: &str, clean: bool) -> Outcome<(Self, bool)> {
         Self::join_as(address, id, clean, "").await
     }
 
     /// The same as a user, whose password is its name.
-    async fn join_as(address: &str, id: &str, clean: bool, user: &str) -> Outcome<(Self, bool)> {
-        let mut client = Self(TcpStream::connect(address).await?);
+    pub(crate) async fn join_as(address: &str, id: &str, clean: bool, user: &str) -> Outcome<(Self, bool)> {
+        let mut client = Self::open(address).await?;
         let mut body = text("MQTT");
         let flags = if user.is_empty() { 0 } else { 0xc0 };
         body.extend_from_slice(&[4, flags | u8::from(clean) << 1, 0, 0]);

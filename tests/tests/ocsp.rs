@@ -217,7 +217,8 @@ async fn clients_with_revoked_certificates_stay_out() -> Outcome {
     let good = enter(&server, folder.path(), "good").await?;
     let mut events = good.subscribe("$SYS.SERVER.*.OCSP.PEER.>").await?;
     still_served(&good).await?;
-    assert!(enter(&server, folder.path(), "revoked").await.is_err());
+    let refusal = format!("{:?}", enter(&server, folder.path(), "revoked").await.err());
+    assert!(refusal.contains("BadCertificate"), "{refusal}");
     let link = events.next().await.ok_or("closed")?;
     let peer = events.next().await.ok_or("closed")?;
     assert!(link.subject.ends_with("LINK.INVALID") && peer.subject.ends_with("CONN.REJECT"));
@@ -274,9 +275,14 @@ async fn silent_responders_keep_clients_out_unless_configured_otherwise() -> Out
     authority.issue_revocable(folder.path(), "own", &url, false)?;
     let config = |more: &str| {
         let peer = format!("verify: true, ocsp_peer {{ verify: true, ca_timeout: 0.2, {more} }}");
-        tls(folder.path(), "server", &peer) + "ocsp_cache: false"
+        tls(folder.path(), "server", &peer) + "ocsp_cache: false, http_port: -1"
     };
     let mut server = Server::with_config(&config("")).await?;
+    let varz = server.page("/varz").await?;
+    assert!(
+        varz.contains("tls_ocsp_peer_verify") && !varz.contains("ocsp_peer_cache"),
+        "{varz}"
+    );
     assert!(connect(&server, folder.path(), "own", None).await.is_err());
     logged(
         &server,

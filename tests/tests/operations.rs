@@ -21,4 +21,5 @@ mod reload_jetstream;
 mod signals;
 mod slowz;
 mod startup;
+mod syslog;
 mod system;

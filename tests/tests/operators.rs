@@ -427,6 +427,72 @@ fn a_server_that_was_away_fetches_missed_tokens() -> Outcome {
     })
 }
 
+#[test]
+fn full_resolvers_synchronise_across_a_gateway() -> Outcome {
+    run(async {
+        let (operator, account) = (Operator::default(), KeyPair::new_account());
+        let dir = tempfile::tempdir()?;
+        let ports = free_ports(2)?;
+        let start = async |own: usize| {
+            let [here, there] = [own, 1 - own].map(|at| format!("127.0.0.1:{}", ports[at]));
+            let other = format!("{{ name: C{}, url: \"nats://{there}\" }}", 1 - own);
+            let gateway = format!("gateway {{ name: C{own}, listen: \"{here}\", gateways: [{other}] }}");
+            let options = Options {
+                config: Some(in_folder(&operator, &dir.path().join(own.to_string()))? + &gateway),
+                bare: true,
+                ..Options::default()
+            };
+            Server::launch(options).await
+        };
+        let first = start(0).await?;
+        let client = administrator(&operator, &first).await?;
+        push(&client, operator.account(&account, json!({}))?).await?;
+        let _late = start(1).await?;
+        // Nobody logs in there, which would fetch the token too.
+        let file = dir.path().join(format!("1/{}.jwt", account.public_key()));
+        eventually("the token's file", SOON, || async {
+            Ok(file.exists().then_some(()))
+        })
+        .await
+    })
+}
+
+#[test]
+fn a_shared_import_shows_the_token_of_the_requester() -> Outcome {
+    run(async {
+        let (operator, shop, web) = (
+            Operator::default(),
+            KeyPair::new_account(),
+            KeyPair::new_account(),
+        );
+        let exports =
+            json!([{"subject": "shared", "type": "service"}, {"subject": "plain", "type": "service"}]);
+        let import = |subject: &str| json!({"account": shop.public_key(), "subject": subject, "type": "service", "share": subject == "shared"});
+        let a = operator.account(&shop, json!({"exports": exports}))?;
+        let b = operator.account(&web, json!({"imports": [import("shared"), import("plain")]}))?;
+        let server = Server::with_config(&operator.config(&[(&shop, &a), (&web, &b)])?).await?;
+        let seller = connect(&server, &shop, json!({})).await?;
+        let buyer = connect(&server, &web, json!({"tags": ["gold"]})).await?;
+        let mut requests = seller.subscribe("*").await?;
+        ask(&seller, "$SYS.REQ.USER.INFO").await?;
+        let mut info_of = async |subject: &'static str| -> Outcome<Value> {
+            buyer.publish(subject, "".into()).await?;
+            let request = within("a request", SOON, async { Ok(requests.next().await) }).await?;
+            let headers = request.and_then(|request| request.headers).ok_or("no headers")?;
+            Ok(serde_json::from_str(
+                headers.get("Nats-Request-Info").ok_or("no info")?.as_str(),
+            )?)
+        };
+        let shared = info_of("shared").await?;
+        assert_eq!(shared["issuer_key"], web.public_key(), "{shared}");
+        assert_eq!(shared["tags"], json!(["gold"]));
+        assert!(shared["jwt"].is_string(), "{shared}");
+        let plain = info_of("plain").await?;
+        assert!(plain["jwt"].is_null() && plain["tags"].is_null(), "{plain}");
+        Ok(())
+    })
+}
+
 fn body(page: &str) -> Outcome<Value> {
     Ok(serde_json::from_str(
         page.split_once("\r\n\r\n").ok_or("no head")?.1,

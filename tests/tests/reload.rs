@@ -74,6 +74,29 @@ fn permissions_change_under_a_subscription() -> Outcome {
 }
 
 #[test]
+fn a_revoked_queue_subscription_is_reported_with_its_queue() -> Outcome {
+    run(async {
+        let mut server = Server::with_config(&users(&[user("a", "subscribe: \"jobs\"")])).await?;
+        let mut raw = connect(&server, "a").await?;
+        raw.send(b"SUB jobs day 1\r\nSUB jobs night 2\r\nPING\r\n")
+            .await?;
+        assert_eq!(raw.line().await?, "PONG");
+        server
+            .reload(&users(&[user("a", "subscribe: \"jobs day\"")]))
+            .await?;
+        assert_eq!(
+            raw.line().await?,
+            "-ERR 'Permissions Violation for Subscription to \"jobs\" using queue \"night\" (sid \"2\")'"
+        );
+        raw.send(b"PUB jobs 2\r\nhi\r\nPING\r\n").await?;
+        for line in ["MSG jobs 1 2", "hi", "PONG"] {
+            assert_eq!(raw.line().await?, line);
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn an_open_server_gets_a_lock() -> Outcome {
     run(async {
         let mut server = Server::with_config("max_payload: 1000\n").await?;

@@ -301,8 +301,23 @@ fn a_cache_asks_the_other_servers() -> Outcome {
             .path()
             .join("cache")
             .join(format!("{}.jwt", account.public_key()));
-        assert_eq!(std::fs::read_to_string(file)?, token);
-        Ok(())
+        assert_eq!(std::fs::read_to_string(&file)?, token);
+
+        let listed = json!({"accounts": [account.public_key()]});
+        let deletion = crate::tokens::token(
+            &operator.key,
+            &operator.key.public_key(),
+            "generic",
+            listed,
+            json!({}),
+        )?;
+        administrator
+            .publish("$SYS.REQ.CLAIMS.DELETE", deletion.into())
+            .await?;
+        eventually("the deletion on the cache", SOON, || async {
+            Ok((!file.exists()).then_some(()))
+        })
+        .await
     })
 }
 

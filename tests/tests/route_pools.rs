@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use natterjack_tests::{Options, Outcome, RawConnection, Server, eventually, free_ports, run};
+use rustix::process::Signal;
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -62,5 +63,17 @@ fn a_listed_account_gets_its_route_without_a_system_account() -> Outcome {
         let routes = await_routes(&first, 4).await?;
         assert!(routes.contains("\"A\"") && !routes.contains("$SYS"), "{routes}");
         Ok(())
+    })
+}
+
+#[test]
+fn routes_are_pinged_at_the_servers_interval() -> Outcome {
+    run(async {
+        let ports = free_ports(2)?;
+        let first = start(ports[0], ports[0], "", "ping_interval: \"1s\", ping_max: 2").await?;
+        let second = start(ports[1], ports[0], "", "").await?;
+        await_routes(&first, 4).await?;
+        second.signal(Signal::STOP)?;
+        await_routes(&first, 0).await.map(drop)
     })
 }

@@ -260,3 +260,32 @@ fn a_start_can_be_ended() -> Outcome {
         Ok(())
     })
 }
+
+#[test]
+fn a_signal_without_a_pid_goes_to_the_server_of_the_same_name() -> Outcome {
+    run(async {
+        let folder = tempfile::tempdir()?;
+        // A name of its own keeps the signal from the servers of other tests.
+        let link = folder.path().join(format!("nj{}", std::process::id()));
+        std::os::unix::fs::symlink(server_binary()?, &link)?;
+        let send = |argument| natterjack_tests::finish(&link, argument);
+        assert!(
+            send(&["--signal", "quit"])
+                .await?
+                .stderr
+                .contains("processes running")
+        );
+        let options = Options {
+            executable: Some(link.clone()),
+            ..Options::default()
+        };
+        let mut first = Server::launch(options.clone()).await?;
+        let mut second = Server::launch(options).await?;
+        assert!(send(&["--signal", "quit"]).await?.stderr.contains("multiple"));
+        assert!(send(&["--signal", "reopen=*"]).await?.status.success());
+        second.kill().await?;
+        assert!(send(&["--signal", "quit"]).await?.status.success());
+        assert!(first.ended(Duration::from_secs(20)).await?.success());
+        Ok(())
+    })
+}

@@ -7,6 +7,7 @@ mod chunks;
 mod consumer_create_races;
 mod consumer_kill;
 mod consumer_state;
+mod direct_batches;
 mod error_codes;
 mod jetstream_acks;
 mod jetstream_config;

@@ -121,7 +121,7 @@ async fn input_before_a_login_is_bounded() -> Outcome {
     let server = Server::with_config(&(config(port, more) + users)).await?;
     let said = exchange(
         port,
-        request(&format!("X: {}\r\n", "x".repeat(40_000))).as_bytes(),
+        request(&format!("X: {}\r\n", "x".repeat(1_100_000))).as_bytes(),
     )
     .await?;
     assert!(said.is_empty() || said.starts_with("HTTP/1.1 431 "), "{said}");
@@ -170,6 +170,26 @@ async fn input_before_a_login_is_bounded() -> Outcome {
     .await?;
     let options = async_nats::ConnectOptions::with_user_and_password("u".into(), "p".into());
     still_served(&options.connect(server.url()).await?).await
+}
+
+#[tokio::test]
+async fn credentials_are_found_among_large_cookies() -> Outcome {
+    let port = free_ports(1)?[0];
+    let users = "authorization { user: u, password: p }\n";
+    let _server = Server::with_config(&(config(port, "user_cookie: u, pass_cookie: p") + users)).await?;
+    let mut request = format!("ws://127.0.0.1:{port}").into_client_request()?;
+    let other = HeaderValue::from_str(&format!("sso={}", "x".repeat(2000)))?;
+    for _ in 0..200 {
+        request.headers_mut().append("Cookie", other.clone());
+    }
+    request
+        .headers_mut()
+        .append("Cookie", HeaderValue::from_static("u=u; p=p"));
+    let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+    let mut page = Page(client_async(request, stream).await?.0);
+    page.say("CONNECT {}\r\nPING\r\n").await?;
+    assert!(page.until("PONG").await?.contains("PONG"));
+    Ok(())
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ pub(crate) fn unix_s() -> i64 {
 /// The second of the day on the clocks of a time zone such as `Europe/Berlin`; without a name, on those of this machine.
 pub(crate) fn second_of_day(zone: &str) -> Option<u32> {
     let zone = match zone {
-        "" => TimeZone::system(),
+        "" | "Local" => TimeZone::system(),
         name => TimeZone::get(name).ok()?,
     };
     let time = Timestamp::from_second(unix_s()).ok()?.to_zoned(zone).time();

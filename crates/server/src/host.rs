@@ -52,6 +52,11 @@ impl Host for Server {
         self.cluster.get()
     }
 
+    fn extends_hub(&self) -> bool {
+        let leafs = self.leafnodes.get();
+        self.options.jetstream.enabled && leafs.is_some_and(|leafs| leafs.extension.is_configured())
+    }
+
     fn clusters(&self) -> BTreeSet<String> {
         let gateways = self.gateways.get();
         gateways.map(|gateways| gateways.clusters()).unwrap_or_default()

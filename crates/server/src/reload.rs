@@ -62,8 +62,9 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     lines.extend(encryption(&before, &fresh, &tls.clients)?);
     lines.extend(before.logins.changes(&logins));
     lines.extend(before.presentation.changes(&presentation));
-    log::configure(&fresh.logging, presentation.json_log)
-        .map_err(|e| format!("error opening log file: {e}"))?;
+    let (logging, form) = (fresh.logging.clone(), presentation.clone());
+    let configured = tokio::task::spawn_blocking(move || log::configure(&logging, &form));
+    configured.await.map_err(|e| e.to_string())??;
     let digest = fresh.config_digest.clone();
     prepare_tls(server, &tls);
     ocsp::staple::watch(server, watches);
@@ -194,6 +195,7 @@ fn encryption(before: &Live, options: &Options, tls: &Clients) -> Result<Vec<Str
 fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
     match (server.cluster.get(), &mut fresh.cluster) {
         (None, None) => true,
+        (None, Some(fresh)) => fresh.port == 0,
         (Some(cluster), Some(fresh)) if fresh.tls.is_some() == cluster.options.tls.is_some() => {
             let before = &cluster.options;
             fresh.tls.clone_from(&before.tls);

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use natterjack_config::Tls;
+use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 
 use crate::account::Account;
@@ -11,6 +13,7 @@ use crate::conn::keepalive::Keepalive;
 use crate::conn::{Conn, Kind};
 use crate::router::lane::Lane;
 use crate::router::sub::Sub;
+use crate::router::trace::announces_tracing;
 use crate::server::Server;
 use crate::server_link::ServerLink;
 use crate::{clock, reload};
@@ -115,6 +118,22 @@ pub(crate) fn account(server: &Server, conn: &Conn, name: &[u8], subject: &[u8])
         );
     }
     account
+}
+
+/// Warns if one of the TLS `blocks` for `links`, such as `routes`, skips the check of the other server's certificate.
+pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item = &'a Tls>) {
+    if blocks.into_iter().any(|tls| tls.insecure) {
+        tracing::warn!(
+            "TLS certificate chain and hostname of solicited {links} will not be verified. DO NOT USE IN PRODUCTION!"
+        );
+    }
+}
+
+/// Notes on `conn`, a route or gateway, which features the server of `info` has.
+pub(crate) fn note_features(server: &Server, conn: &Conn, info: &RouteInfo) {
+    conn.set_supports_tracing(announces_tracing(info));
+    // Natterjack servers need headers for their own requests, whatever their clients may use.
+    conn.set_headers(info.nj_trace || (info.headers && !server.options.no_header_support));
 }
 
 /// Begins the connection to another server, whose handshake may take `timeout_ns`.

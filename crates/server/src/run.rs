@@ -12,7 +12,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinHandle;
 
 use crate::account::elsewhere;
-use crate::configuration::{explained, file_error, options, settings};
+use crate::configuration::{explained, options, settings};
 use crate::descriptors;
 use crate::host::start_jetstream;
 use crate::jetstream::storage;
@@ -51,7 +51,11 @@ pub fn main(args: &[String]) -> ExitCode {
     }
     match flags::parse(args.get(1..).unwrap_or_default()) {
         Command::Run(flags) => match with_files(&flags, false) {
-            Ok((settings, tls)) => run(settings, tls, &flags),
+            Ok((settings, tls)) => {
+                let status = run(settings, tls, &flags);
+                log::flush();
+                status
+            }
             Err(text) => {
                 err(&format!("nats-server: {text}"));
                 ExitCode::FAILURE
@@ -147,14 +151,10 @@ fn forbid_core_dumps() {
 fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
     descriptors::raise_limit();
     forbid_core_dumps();
-    match Lines::new(&settings.options.logging, settings.presentation.json_log) {
+    match Lines::new(&settings.options.logging, &settings.presentation) {
         Ok(lines) => lines.install(),
-        Err(error) => {
-            let path = settings.options.logging.file.as_deref().unwrap_or_default();
-            let why = file_error(&error);
-            err(&format!(
-                "nats-server: error opening log file: open {path}: {why}"
-            ));
+        Err(text) => {
+            err(&format!("nats-server: {text}"));
             return ExitCode::FAILURE;
         }
     }
@@ -289,7 +289,11 @@ fn prepare_operators(server: &Arc<Server>, resolver: Option<Resolver>) -> Result
     server.accounts.name_by(trust);
     if let Some(resolver) = resolver {
         operator::keep(trust, &resolver)?;
-        if let (Resolver::Full(folder), Some(_)) = (&resolver, server.cluster.get()) {
+        if let Resolver::Cache(folder) = &resolver {
+            tracing::info!("Managing some jwt in exclusive directory {}", folder.dir);
+        }
+        if let Resolver::Full(folder) = &resolver {
+            tracing::info!("Managing all jwt in exclusive directory {}", folder.dir);
             tokio::spawn(operator::catch_up(Arc::clone(server), folder.clone()));
         }
         let _first = server.resolver.set(resolver);

@@ -25,6 +25,7 @@ use crate::jetstream::timings::Timings;
 use crate::leaf::LeafNodes;
 use crate::live::{self, Live};
 use crate::monitor::cpu::Cpu;
+use crate::monitor::link_counters::LinkCounters;
 use crate::mqtt::Mqtt;
 use crate::ocsp::peer::Answers;
 use crate::operator::Fetches;
@@ -54,6 +55,8 @@ pub(crate) struct Counters {
     pub(crate) slow: AtomicU64,
     /// Clients dropped for not answering.
     pub(crate) stale: AtomicU64,
+    /// Routes, gateways and leaf nodes closed as slow or stale.
+    pub(crate) links: LinkCounters,
     /// Times a producer was made to wait for a slow receiver.
     pub(crate) stalled: AtomicU64,
     /// Logins refused because their account is not pinned.
@@ -140,6 +143,8 @@ pub(crate) struct Server {
     pub(crate) jetstream_stopped: tokio::sync::Mutex<bool>,
     /// Wakes tasks that wait for the last connection to end.
     pub(crate) emptied: Notify,
+    /// Other servers that share its system account.
+    pub(crate) active_servers: system::ActiveServers,
     /// How busy it is.
     pub(crate) cpu: Cpu,
 }
@@ -196,6 +201,7 @@ impl Server {
             jetstream_stopped: tokio::sync::Mutex::default(),
             emptied: Notify::new(),
             cpu: Cpu::default(),
+            active_servers: system::ActiveServers::default(),
             flags: OnceLock::new(),
             options,
         }))
@@ -276,13 +282,18 @@ impl Server {
         } else {
             system::on_stranger_gone(self, conn, reason);
         }
-        let most = self.options.limits.max_closed_clients;
-        self.ended.lock().push(Arc::clone(conn), subs, most);
+        self.remember_closed(conn, subs);
         let mut conns = self.conns.lock();
         conns.remove(&conn.id);
         if conns.is_empty() {
             self.emptied.notify_waiters();
         }
+    }
+
+    /// Keeps a closed connection and its subscriptions for `/connz`.
+    pub(crate) fn remember_closed(&self, conn: &Arc<Conn>, subs: Vec<Arc<Sub>>) {
+        let most = self.options.limits.max_closed_clients;
+        self.ended.lock().push(Arc::clone(conn), subs, most);
     }
 
     /// The open connection `id`.
@@ -308,7 +319,7 @@ impl Server {
     }
 
     /// Advertised host and port of clients.
-    fn advertised(&self) -> (String, u16) {
+    pub(crate) fn advertised(&self) -> (String, u16) {
         let port = self.listening.get().map_or(0, SocketAddr::port);
         advertised(
             &self.live.load().options.client_advertise,
@@ -466,13 +477,21 @@ impl Server {
         info.auth_required |= port.options.has_own_logins();
         info.tls_required = live.endpoint().is_some();
         info.tls_available = info.tls_required;
-        let cluster = self.cluster.get();
-        info.connect_urls = cluster.map_or_else(Vec::new, |cluster| cluster.websocket_urls());
-        if cluster.is_some_and(|cluster| cluster.names_itself(&info.connect_urls)) && !info.ldm {
-            info.connect_urls.extend(self.own_websocket_urls(None));
-            info.connect_urls.sort_unstable();
-            info.connect_urls.dedup();
+        info.connect_urls = self.websocket_connect_urls();
+    }
+
+    /// Addresses of the cluster's servers for WebSocket clients.
+    pub(crate) fn websocket_connect_urls(&self) -> Vec<String> {
+        let Some(cluster) = self.cluster.get() else {
+            return Vec::new();
+        };
+        let mut urls = cluster.websocket_urls();
+        if cluster.names_itself(&urls) && !self.lame_duck.load(Ordering::Relaxed) {
+            urls.extend(self.own_websocket_urls(None));
+            urls.sort_unstable();
+            urls.dedup();
         }
+        urls
     }
 
     /// Name of its cluster; empty without one.
@@ -499,13 +518,13 @@ fn advertised(advertise: &str, host: &str, port: u16) -> (String, u16) {
     if advertise.is_empty() {
         return (host.to_owned(), port);
     }
+    let bare = |host: &str| host.trim().trim_matches(['[', ']']).to_owned();
     match advertise.rsplit_once(':') {
         Some((host, told)) if !told.ends_with(']') => {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
             // Without a port of its own, or with 0 or -1, the address is advertised with the port that is listened on.
-            let told = told.parse().ok().filter(|n| *n != 0);
-            (host.to_owned(), told.unwrap_or(port))
+            let told = told.trim().parse().ok().filter(|n| *n != 0);
+            (bare(host), told.unwrap_or(port))
         }
-        _ => (advertise.to_owned(), port),
+        _ => (bare(advertise), port),
     }
 }

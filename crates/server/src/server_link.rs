@@ -1,6 +1,8 @@
 //! A connection to another server: socket, parser and keepalive, for routes and leaf nodes alike. Does not act on operations.
 
-use std::cell::Cell;
+mod messages;
+mod read_loop;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use natterjack_config::cluster::Compression;
-use natterjack_proto::route::{self, Forwarded, Interest, RouteOp, RouteParser, Sender};
+use natterjack_proto::route::{RouteOp, RouteParser};
 use natterjack_proto::{Step, encode};
 use tokio::io::{Interest as Readiness, Ready};
 use tokio::time::timeout;
@@ -16,24 +18,21 @@ use tokio::time::timeout;
 use crate::clock;
 use crate::conn::io::s2::Level;
 use crate::conn::keepalive::{Due, Keepalive};
-use crate::conn::write::{Flushed, LINE_END, Parts, Queued, SHARE_BYTES_MIN};
-use crate::conn::{CloseReason, Conn, held};
+use crate::conn::write::{Flushed, Queued};
+use crate::conn::{CloseReason, Conn};
 use crate::login::revalidate::Watch;
-use crate::router::lane::{Count, Lane};
-use crate::router::message::{Routed, Via};
+use crate::router::lane::Count;
+use crate::server::Server;
 
-/// Room for one read, bytes.
-const READ_BYTES: usize = 64 * 1024;
+pub(crate) use messages::{announced, line_of, pass_on, routed};
+pub(crate) use read_loop::{Speaker, converse};
+
 /// Room for a read during the handshake, bytes.
 const HANDSHAKE_READ_BYTES: usize = 256;
 /// Longest line of another server's handshake, bytes.
 const EARLY_BYTES_MAX: usize = 1024 * 1024;
-/// Reads in a row before other tasks get a turn.
-const READS_MAX: usize = 16;
 /// Queued bytes are given this long to leave when a connection ends.
 const LINGER: Duration = Duration::from_millis(200);
-/// Prefix of replies that acknowledge a delivery of a stream.
-const ACK: &[u8] = b"$JS.ACK.";
 /// Round trip times from which `s2_auto` compresses harder, nanoseconds.
 const AUTO_NS: [i64; 3] = [10_000_000, 50_000_000, 100_000_000];
 
@@ -69,6 +68,11 @@ impl Refused {
             text: Some(text.into()),
             reason,
         }
+    }
+
+    /// Refuses an operation that came before the login.
+    pub(crate) fn not_logged_in() -> Self {
+        Self::saying("Authorization Violation", CloseReason::AuthenticationFailure)
     }
 
     /// Ends the connection without a word.
@@ -115,23 +119,10 @@ pub(crate) struct ServerLink {
     pub(crate) greeting: Vec<u8>,
     /// Revalidates the connection after its login.
     pub(crate) watch: Option<Watch>,
+    /// When the PING of [`Self::probe`] was sent, until its answer.
+    probed_at: Option<u64>,
     buffer: BytesMut,
     missing: usize,
-}
-
-/// Acts on what another server says.
-pub(crate) trait Speaker: Send {
-    /// Its connection.
-    fn link(&mut self) -> &mut ServerLink;
-
-    /// Acts on one operation; `shared` is the body of a large message.
-    ///
-    /// # Errors
-    /// The connection ends.
-    fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused>;
-
-    /// Its ways into accounts, by which it hands messages on.
-    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send;
 }
 
 impl ServerLink {
@@ -147,6 +138,7 @@ impl ServerLink {
             greeting: Vec::new(),
             early_max: EARLY_BYTES_MAX,
             watch: None,
+            probed_at: None,
             buffer: BytesMut::new(),
             missing: 0,
         }
@@ -170,9 +162,18 @@ impl ServerLink {
         self.conn.close(refused.reason);
     }
 
+    /// Sends the first PING. Its answer confirms that the other server has accepted this one, and gives a round trip time.
+    pub(crate) fn probe(&mut self) {
+        self.probed_at = Some(clock::mono());
+        self.say(encode::PING);
+    }
+
     /// Answers signs of life and measures the round trip.
     pub(crate) fn on_pong(&mut self) {
-        if let Some(ns) = self.keepalive.on_pong(clock::mono()) {
+        let now = clock::mono();
+        let probed = self.probed_at.take().map(|at| now.saturating_sub(at));
+        let pinged = self.keepalive.on_pong(now);
+        if let Some(ns) = probed.or(pinged) {
             let ns = i64::try_from(ns.max(1)).unwrap_or(i64::MAX);
             self.conn.round_trip_ns.store(ns, Ordering::Relaxed);
             let level = self.compression.and_then(|mode| level(mode, ns));
@@ -351,8 +352,9 @@ impl ServerLink {
             .store(clock::wall().0, Ordering::Relaxed);
     }
 
-    /// Lets queued bytes go out and shuts the socket.
-    pub(crate) async fn finish(&self) {
+    /// Counts a slow or stale connection, lets queued bytes go out and shuts the socket.
+    pub(crate) async fn finish(&self, server: &Server) {
+        server.counters.links.on_closed(&self.conn);
         let written = async {
             while self.conn.outbound.flush(&self.conn.io) == Flushed::Blocked {
                 if self.conn.io.ready(Readiness::WRITABLE).await.is_err() {
@@ -382,123 +384,6 @@ async fn ready(conn: &Conn) -> Option<io::Result<Ready>> {
     }
 }
 
-/// Has `speaker` handle the other server's operations until the connection ends.
-pub(crate) async fn converse(speaker: &mut impl Speaker) {
-    let conn = Arc::clone(&speaker.link().conn);
-    // A handshake may have read more than its own lines.
-    parse(speaker);
-    settle(speaker);
-    while !conn.is_closed() {
-        let link = speaker.link();
-        let due = link.keepalive.deadline().min(link.deadline.unwrap_or(u64::MAX));
-        let wait = Duration::from_nanos(due.saturating_sub(clock::mono()));
-        match timeout(wait, ready(&conn)).await {
-            Ok(Some(Ok(ready))) => on_ready(speaker, ready).await,
-            Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
-            // Interest was announced, or the socket blocked.
-            Ok(None) => speaker.link().flush(),
-            Err(_) => {}
-        }
-        speaker.link().on_time();
-    }
-}
-
-async fn on_ready(speaker: &mut impl Speaker, ready: Ready) {
-    speaker.link().resume_writing(ready);
-    if !(ready.is_readable() || ready.is_read_closed()) {
-        return;
-    }
-    for _ in 0..READS_MAX {
-        let read = speaker.link().read(READ_BYTES);
-        if read.is_ok() {
-            parse(speaker);
-        }
-        settle(speaker);
-        // A stream that is full holds the connection up, as it holds up its publishers. One that has stalled does not,
-        // since all other traffic would stall with it.
-        let gates: Vec<_> = speaker.lanes().filter_map(|lane| lane.gate.take()).collect();
-        for gate in gates {
-            let conn = Arc::clone(&speaker.link().conn);
-            let gives_up = || {
-                speaker.link().on_time();
-                gate.may_be_passed()
-            };
-            held::wait_at(&conn, &gate, gives_up).await;
-        }
-        let conn = &speaker.link().conn;
-        match read {
-            Ok(true) if !conn.is_closed() => {}
-            Ok(_) => return,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return conn.close(CloseReason::ClientClosed);
-            }
-            Err(_) => return conn.close(CloseReason::ReadError),
-        }
-    }
-    tokio::task::yield_now().await;
-}
-
-fn parse(speaker: &mut impl Speaker) {
-    let conn = Arc::clone(&speaker.link().conn);
-    let mut buffer = std::mem::take(&mut speaker.link().buffer);
-    speaker.link().missing = 0;
-    while !buffer.is_empty() && !conn.is_closed() {
-        let len = match speaker.link().parser.parse(&buffer) {
-            Step::Op { op, len } if len < SHARE_BYTES_MIN => {
-                on_op(speaker, &op, None);
-                buffer.advance(len);
-                speaker.link().begin_compression(&mut buffer);
-                continue;
-            }
-            Step::Op { len, .. } => len,
-            Step::Incomplete { needed } => {
-                speaker.link().missing = needed.unwrap_or(0).saturating_sub(buffer.len());
-                break;
-            }
-            Step::Fail(error) => {
-                tracing::error!(
-                    "{} - {} parser ERROR: {error}",
-                    conn.label(),
-                    conn.kind().parser_name()
-                );
-                conn.close(CloseReason::ProtocolViolation);
-                break;
-            }
-        };
-        // Large payloads are shared with those they go to, not copied.
-        let whole = buffer.split_to(len).freeze();
-        if let Step::Op { op, .. } = speaker.link().parser.parse(&whole) {
-            let body = match &op {
-                RouteOp::Message(message) => Some(whole.slice_ref(message.body)),
-                _ => None,
-            };
-            on_op(speaker, &op, body.as_ref());
-        }
-        speaker.link().begin_compression(&mut buffer);
-    }
-    speaker.link().buffer = buffer;
-}
-
-fn on_op(speaker: &mut impl Speaker, op: &RouteOp<'_>, shared: Option<&Bytes>) {
-    if let RouteOp::Message(message) = op {
-        speaker.link().received.add(message.body.len());
-    }
-    if let Err(refused) = speaker.on_op(op, shared) {
-        speaker.link().refuse(refused);
-    }
-}
-
-fn settle(speaker: &mut impl Speaker) {
-    speaker.link().count();
-    for lane in speaker.lanes() {
-        lane.flush();
-        // Slow receivers are not waited for: all accounts share a route, and all clients of an account a leaf node.
-        let _slow = lane.take_stalled();
-    }
-    speaker.link().flush();
-}
-
 /// An error of a connection attempt in the words that people look for in logs.
 pub(crate) fn worded(error: &io::Error) -> String {
     match error.kind() {
@@ -521,107 +406,5 @@ pub(crate) fn say(conn: &Conn, bytes: &[u8]) {
     }
     if conn.outbound.queue_protocol(bytes) == Queued::Claimed {
         conn.outbound.wake.notify_one();
-    }
-}
-
-thread_local! {
-    /// Buffer for the line before a message.
-    static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
-
-/// Queues `message` for those who listen on `to` behind `conn`, and for one member of each of `queues`, whose names are each
-/// followed by a blank. Gives whether the caller must flush, and whether producers should wait.
-pub(crate) fn pass_on(
-    conn: &Conn,
-    sender: Sender<'_>,
-    to: &[u8],
-    queues: &[u8],
-    message: &Routed<'_>,
-) -> (Queued, bool) {
-    let mut head = HEAD.take();
-    head.clear();
-    // A consumer delivers messages to one subject that were stored under another: the reply carries both.
-    let reply = message.far_reply.or(message.reply);
-    let packed = reply
-        .filter(|reply| *to != *message.subject && reply.starts_with(ACK))
-        .map(|reply| [reply, b"@", message.subject].concat());
-    let reply = packed.as_deref().or(reply).filter(|reply| !reply.is_empty());
-    let headers = (message.headers_len > 0).then_some(message.headers_len);
-    route::message_head(&mut head, sender, to, reply, queues, headers, message.body.len());
-    let queued = conn.outbound.queue_message(&Parts {
-        head: &head,
-        sid: b"",
-        tail: b"",
-        body: message.body,
-        end: LINE_END,
-        shared: message.shared,
-    });
-    HEAD.set(head);
-    queued
-}
-
-/// A message of another server as the router takes it: with the subject that receivers see.
-pub(crate) fn routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via: Via<'a>) -> Routed<'a> {
-    let (reply, subject) = match message.reply.and_then(unpacked) {
-        Some((reply, subject)) => (Some(reply), subject),
-        None => (message.reply, message.subject),
-    };
-    Routed {
-        subject,
-        reply,
-        headers_len: message.headers_len,
-        body: message.body,
-        shared,
-        groups: Some(message.queues),
-        via,
-        ..Routed::default()
-    }
-}
-
-/// A line of interest without its weight.
-pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
-    let queue = interest.queue.unwrap_or_default();
-    let origin = interest.origin.unwrap_or_default();
-    let parts = [origin, interest.account, interest.subject, queue];
-    parts.join(&b' ').into()
-}
-
-/// Splits what [`pass_on`] has packed: the reply, and the subject that the receiver sees.
-fn unpacked(reply: &[u8]) -> Option<(&[u8], &[u8])> {
-    // Names may contain `@`. The ninth token of an ack subject comes after them in both of its forms.
-    let numbers = reply
-        .starts_with(ACK)
-        .then(|| memchr::memchr_iter(b'.', reply).nth(7))??;
-    let at = numbers + memchr::memchr(b'@', &reply[numbers..])?;
-    Some((&reply[..at], &reply[at + 1..]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn deliveries_of_streams_carry_two_subjects() {
-        assert_eq!(
-            unpacked(b"$JS.ACK.S.c.1.1.1.9.0@orders.eu"),
-            Some((&b"$JS.ACK.S.c.1.1.1.9.0"[..], &b"orders.eu"[..]))
-        );
-        assert_eq!(unpacked(b"$JS.ACK.S.c.1.1.1.9.0"), None);
-        assert_eq!(unpacked(b"_INBOX.a@b"), None);
-    }
-
-    #[test]
-    fn names_and_subjects_may_contain_the_separator() {
-        for ack in [
-            "$JS.ACK.S@1.ann@org.1.1.1.9.0",
-            "$JS.ACK.d@1.hash.S@1.ann@org.1.1.1.9.0",
-        ] {
-            let packed = format!("{ack}@mail.bob@org");
-            assert_eq!(
-                unpacked(packed.as_bytes()),
-                Some((ack.as_bytes(), &b"mail.bob@org"[..]))
-            );
-            assert_eq!(unpacked(ack.as_bytes()), None);
-        }
     }
 }

@@ -82,7 +82,8 @@ pub(crate) fn end() {
     END.notify_one();
 }
 
-/// Sends `name` to the process in `target`: a process id, or a file that holds one.
+/// Sends `name` to `target`: a process id or a file that holds one. An empty target is the only server with this program's name,
+/// and `12*` all such servers whose ids begin with 12.
 ///
 /// # Errors
 /// A text for standard error.
@@ -96,15 +97,48 @@ pub(crate) fn send(name: &str, target: &str) -> Result<(), String> {
         "ldm" => rustix::process::Signal::USR2,
         _ => return Err(format!("unknown signal \"{name}\"")),
     };
-    let pid = match target.parse::<i32>() {
-        Ok(pid) => pid,
-        Err(_) => {
-            let text = std::fs::read_to_string(target).map_err(|e| format!("{target}: {e}"))?;
-            text.trim()
-                .parse()
-                .map_err(|_| format!("invalid pid: {}", text.trim()))?
-        }
+    let send_one = |pid: i32| {
+        let pid = Pid::from_raw(pid.max(0)).ok_or_else(|| format!("invalid pid: {pid}"))?;
+        kill_process(pid, signal).map_err(|e| e.to_string())
     };
-    let pid = Pid::from_raw(pid).ok_or_else(|| format!("invalid pid: {pid}"))?;
-    kill_process(pid, signal).map_err(|e| e.to_string())
+    // One failure does not keep the signal from the others.
+    let outcomes: Vec<_> = resolve(target)?.into_iter().map(send_one).collect();
+    outcomes.into_iter().collect()
+}
+
+fn resolve(target: &str) -> Result<Vec<i32>, String> {
+    let prefix = target.strip_suffix('*');
+    if prefix.is_none() && !target.is_empty() {
+        if let Ok(pid) = target.parse() {
+            return Ok(vec![pid]);
+        }
+        let text = std::fs::read_to_string(target).map_err(|e| format!("{target}: {e}"))?;
+        let pid = text.trim().parse();
+        return Ok(vec![pid.map_err(|_| format!("invalid pid: {}", text.trim()))?]);
+    }
+    let (name, mut pids) = namesakes().map_err(|_| "unable to resolve pid, try providing one")?;
+    pids.retain(|pid| pid.to_string().starts_with(prefix.unwrap_or_default()));
+    match pids.len() {
+        0 => Err(format!("no {name} processes running")),
+        2.. if prefix.is_none() => {
+            let lines: Vec<String> = pids.iter().map(i32::to_string).collect();
+            Err(format!(
+                "multiple {name} processes running:\n{}",
+                lines.join("\n")
+            ))
+        }
+        _ => Ok(pids),
+    }
+}
+
+/// The name of this process, and the other processes with that name.
+fn namesakes() -> io::Result<(String, Vec<i32>)> {
+    let name = std::fs::read_to_string("/proc/self/comm")?;
+    let is_namesake = |pid: &i32| {
+        pid.cast_unsigned() != std::process::id()
+            && std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|other| other == name)
+    };
+    let pids = std::fs::read_dir("/proc")?.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    let pids = pids.filter(is_namesake).collect();
+    Ok((name.trim_end().to_owned(), pids))
 }

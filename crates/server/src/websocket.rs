@@ -2,6 +2,8 @@
 //! hands the connection to its service. After that it is a connection like any other, with its bytes in frames
 //! (`conn/io/websocket.rs`).
 
+mod head;
+
 use std::collections::VecDeque;
 use std::future::pending;
 use std::io::{self, ErrorKind};
@@ -11,16 +13,18 @@ use std::time::Duration;
 
 use natterjack_config::WebSocket;
 use natterjack_proto::ws::{Refusal, Request, Status, Terms, accept as accepted};
+use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::conn::io::Io;
 use crate::conn::io::websocket::{Cookies, Opening};
 use crate::listen::{self, Incoming, Listener};
 use crate::server::Server;
-use crate::tls::{Endpoint, Failure, WebSocketPort};
+use crate::tls::{Endpoint, Failure};
 use crate::unauthenticated::Slot;
 use crate::{clock, leaf, mqtt};
+use head::Head;
 
 /// Connections at a time without a complete request. Beyond it the oldest is closed.
 const OPENING_MAX: usize = 4096;
@@ -80,6 +84,7 @@ pub(crate) async fn accept(server: Arc<Server>, listener: Option<Listener>) {
         return pending().await;
     };
     let mut openings = Openings::default();
+    let budget = Arc::new(Semaphore::new(head::SHARED_BYTES));
     loop {
         let incoming = listener.next().await;
         let is_surplus = incoming.is_surplus;
@@ -89,7 +94,7 @@ pub(crate) async fn accept(server: Arc<Server>, listener: Option<Listener>) {
             server.unauthenticated.fits(address, &live.options.limits)
         };
         if fits {
-            let task = tokio::spawn(open(Arc::clone(&server), incoming));
+            let task = tokio::spawn(open(Arc::clone(&server), incoming, Arc::clone(&budget)));
             openings.push(task.abort_handle());
         }
         if is_surplus {
@@ -122,7 +127,7 @@ impl Openings {
 }
 
 /// Opens a WebSocket in the time that there is for it.
-async fn open(server: Arc<Server>, incoming: Incoming) {
+async fn open(server: Arc<Server>, incoming: Incoming, budget: Arc<Semaphore>) {
     let live = server.live.load_full();
     let Some(port) = &live.tls.websocket else { return };
     let _unsupported = incoming.stream.set_nodelay(true);
@@ -132,10 +137,16 @@ async fn open(server: Arc<Server>, incoming: Incoming) {
         io: Io::tcp(incoming.stream),
         address,
         has_mqtt: live.mqtt.port != 0,
-        most: live.options.limits.pre_auth_bytes_max,
+        pre_auth_bytes_max: live.options.limits.pre_auth_bytes_max,
     };
-    let most = Duration::from_nanos(port.options.handshake_timeout_ns());
-    let service = match timeout(most, visit.welcome(port)).await {
+    let deadline = Instant::now() + Duration::from_nanos(port.options.handshake_timeout_ns());
+    if let Some(endpoint) = port.endpoint()
+        && Box::pin(visit.encrypt(endpoint, deadline)).await.is_err()
+    {
+        return;
+    }
+    let head = Head::new(visit.pre_auth_bytes_max, budget);
+    let service = match timeout_at(deadline, visit.welcome(&port.options, head)).await {
         Ok(Ok(service)) => service,
         // The log says why, unless the client just went.
         Ok(Err(_)) => return,
@@ -157,20 +168,19 @@ struct Visit {
     address: SocketAddr,
     /// Whether clients that speak MQTT are served.
     has_mqtt: bool,
-    /// Longest request, bytes.
-    most: usize,
+    pre_auth_bytes_max: usize,
 }
 
 impl Visit {
-    /// Does the TLS handshake, if there is to be one, and answers requests until one opens a WebSocket.
-    async fn welcome(&self, port: &WebSocketPort) -> io::Result<Service> {
-        if let Some(endpoint) = port.endpoint() {
-            Box::pin(self.encrypt(endpoint)).await?;
-        }
-        let mut input = Vec::new();
+    /// Answers requests until one opens a WebSocket.
+    async fn welcome(&self, options: &WebSocket, mut head: Head) -> io::Result<Service> {
         loop {
-            match self.look(&input, &port.options) {
-                Verdict::Incomplete => self.io.read_onto(&mut input).await?,
+            match self.look(&head, options) {
+                Verdict::Incomplete => {
+                    let mut chunk = Vec::new();
+                    self.io.read_onto(&mut chunk).await?;
+                    head.push(&chunk);
+                }
                 Verdict::Opened(answer) => {
                     self.io.write_whole(&answer.head).await?;
                     self.io.frame(answer.opening);
@@ -178,7 +188,7 @@ impl Visit {
                 }
                 Verdict::Refused { answer, used } => {
                     self.io.write_whole(&answer).await?;
-                    input.drain(..used);
+                    head.consume(used);
                 }
                 Verdict::Ended { answer } => {
                     self.io.write_whole(&answer).await?;
@@ -189,9 +199,10 @@ impl Visit {
         }
     }
 
-    async fn encrypt(&self, endpoint: &Endpoint) -> io::Result<()> {
+    async fn encrypt(&self, endpoint: &Endpoint, deadline: Instant) -> io::Result<()> {
         let stream = self.io.socket().ok_or(ErrorKind::NotConnected)?;
-        let failure = match endpoint.accept(&stream, &[]).await {
+        let accepted = timeout_at(deadline, endpoint.accept(&stream, &[])).await;
+        let failure = match accepted.unwrap_or(Err(Failure::Late)) {
             Ok(session) => {
                 self.io.encrypt(session, false);
                 return Ok(());
@@ -207,21 +218,19 @@ impl Visit {
         Err(ErrorKind::ConnectionAborted.into())
     }
 
-    /// Decides on the first request in `input`.
-    fn look(&self, input: &[u8], options: &WebSocket) -> Verdict {
+    /// Decides on the first request in `head`.
+    fn look(&self, head: &Head, options: &WebSocket) -> Verdict {
         let mut answer = Vec::new();
-        let request = match Request::read(input) {
+        let request = match head.request() {
             Ok(Some(request)) => request,
-            Ok(None) if input.len() < self.most => return Verdict::Incomplete,
-            unreadable => {
-                let too_long = Refusal::new(Status::HeadersTooLarge, "");
-                let refusal = unreadable.err().unwrap_or(too_long);
+            Ok(None) => return Verdict::Incomplete,
+            Err(refusal) => {
                 refusal.encode(None, "", &mut answer);
                 return Verdict::Ended { answer };
             }
         };
-        let why = match judge(&request, options, self.has_mqtt) {
-            Ok(opened) if request.len == input.len() => return Verdict::Opened(opened),
+        let why = match judge(&request, options, self) {
+            Ok(opened) if request.len == head.len() => return Verdict::Opened(opened),
             // It would have to be read as frames, which nobody has agreed to yet.
             Ok(_) => "client sent data before handshake is complete".into(),
             Err(refusal) => {
@@ -260,9 +269,9 @@ struct Answer {
 }
 
 /// Decides whether `request` opens a WebSocket.
-fn judge(request: &Request<'_>, options: &WebSocket, has_mqtt: bool) -> Result<Answer, Refusal> {
+fn judge(request: &Request<'_>, options: &WebSocket, visit: &Visit) -> Result<Answer, Refusal> {
     let service = Service::at(request.path());
-    if service == Service::Mqtt && !has_mqtt {
+    if service == Service::Mqtt && !visit.has_mqtt {
         let why = "mqtt websocket endpoint not enabled";
         return Err(Refusal::new(Status::NotFound, why));
     }
@@ -277,7 +286,11 @@ fn judge(request: &Request<'_>, options: &WebSocket, has_mqtt: bool) -> Result<A
         .map_err(|why| Refusal::new(Status::Forbidden, format!("origin not allowed: {why}")))?;
     let cookie = |name: &Option<String>| {
         let name = name.as_ref().filter(|_| service != Service::LeafNodes)?;
-        request.cookie(name).map(str::to_owned)
+        // These stay in memory until the login.
+        request
+            .cookie(name)
+            .filter(|value| value.len() <= visit.pre_auth_bytes_max)
+            .map(str::to_owned)
     };
     let opening = Opening {
         is_compressed: options.compression && request.offers_compression(),

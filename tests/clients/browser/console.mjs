@@ -108,7 +108,7 @@ const cases = {
   async names_the_server_that_serves_a_consumer(nc, server) {
     await fill(nc);
     const page = await open(server);
-    // The pages of a follower: it has the consumers, and another server serves them.
+    // The pages of a follower: it has the consumers, and another server serves them and knows their backlog.
     const change = (path, edit) => page.route(path, async (route) => {
       const json = await (await route.fetch()).json();
       edit(json);
@@ -117,9 +117,11 @@ const cases = {
     await change(/slowz/, (slowz) => { slowz.consumers = []; });
     await change(/jsz/, (jsz) => {
       const streams = jsz.account_details.flatMap((account) => account.stream_detail ?? []);
-      for (const consumer of streams.flatMap((stream) => stream.consumer_detail ?? [])) consumer.cluster = { leader: "south" };
+      for (const consumer of streams.flatMap((stream) => stream.consumer_detail ?? [])) {
+        Object.assign(consumer, { cluster: { leader: "south" }, num_pending: 0 });
+      }
     });
-    await page.getByRole("row", { name: /^shipping ORDERS · SHOP served by south 45/ }).waitFor();
+    await page.getByRole("row", { name: /^shipping ORDERS · SHOP served by south –/ }).waitFor();
     await page.getByText("Nothing is slow or stalled on this server.").waitFor();
     await page.context().close();
   },

@@ -201,10 +201,11 @@ func (f figures) hasLabel(pair string) bool {
 }
 
 // missing are names that should be found. How often pages were asked for depends on when the exporter looks, and nobody but
-// nats-server knows the size of its snapshots.
+// nats-server knows the size of its snapshots or has its semaphore for disk I/O.
 func missing(wanted, found []string) []string {
 	return slices.DeleteFunc(slices.Clone(wanted), func(name string) bool {
-		isOwn := strings.Contains(name, "http_req_stats") || strings.HasSuffix(name, "meta_snapshot_pending_size")
+		isOwn := strings.Contains(name, "http_req_stats") || strings.HasSuffix(name, "meta_snapshot_pending_size") ||
+			strings.Contains(name, "disk_io_wait_stats")
 		return isOwn || slices.Contains(found, name)
 	})
 }

@@ -19,6 +19,10 @@ use crate::router::sub::Sub;
 pub(crate) const PREFIX: &[u8] = b"_R_.";
 /// Suffix of reply subjects for timed requests.
 const TIMED: &[u8] = b".T";
+/// Suffix of reply subjects in fast batches.
+const FAST_BATCH: &[u8] = b".$FI";
+/// Tokens of such a reply subject that describe the message, with the suffix.
+const FAST_BATCH_TOKENS: usize = 6;
 /// Length of each further token.
 const LETTERS: usize = 6;
 /// Time for answers unless the export sets one, nanoseconds.
@@ -210,6 +214,19 @@ fn letters(out: &mut Vec<u8>) {
     out.extend_from_slice(token.as_bytes());
 }
 
+/// The end of `reply` from which a stream reads the position of a message in its fast batch, if it is of one. Of a reply
+/// with too few tokens only the suffix is left, so that the stream refuses it too.
+fn batch_position(reply: &[u8]) -> Option<&[u8]> {
+    if !reply.ends_with(FAST_BATCH) {
+        return None;
+    }
+    let mut dots = (0..reply.len()).rev().filter(|at| reply[*at] == b'.');
+    Some(
+        dots.nth(FAST_BATCH_TOKENS - 1)
+            .map_or(FAST_BATCH, |at| &reply[at..]),
+    )
+}
+
 impl Account {
     /// Creates the reply subject that leads an answer to `expected`.
     pub(crate) fn expect(&self, expected: Expected) -> Vec<u8> {
@@ -229,7 +246,9 @@ impl Account {
             let mut subject = Vec::with_capacity(prefix.len() + LETTERS);
             subject.extend_from_slice(prefix);
             letters(&mut subject);
-            if expected.timed.is_some() {
+            if let Some(position) = batch_position(&expected.reply) {
+                subject.extend_from_slice(position);
+            } else if expected.timed.is_some() {
                 subject.extend_from_slice(TIMED);
             }
             if !table.expected.contains_key(&subject[..]) {

@@ -3,6 +3,7 @@
 pub(crate) mod answers;
 pub(crate) mod elsewhere;
 pub(crate) mod imports;
+pub(crate) mod uncounted;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -27,6 +28,7 @@ use crate::router::sub::{Sub, SubRef};
 use answers::Answers;
 use elsewhere::Elsewhere;
 use imports::Imports;
+use uncounted::Uncounted;
 
 /// Name of the default account.
 pub(crate) const GLOBAL_ACCOUNT: &str = "$G";
@@ -89,6 +91,7 @@ pub(crate) struct Account {
     /// Watchers of interest, by literal subject.
     watchers: Mutex<HashMap<Box<[u8]>, Vec<Watching>>>,
     watched: AtomicU64,
+    uncounted: Uncounted,
     /// Interest that is sent to other servers of the cluster; empty without a cluster.
     pub(crate) interest: OnceLock<Interest>,
     /// Interest exchanged with other clusters; empty without gateways.
@@ -117,6 +120,10 @@ pub(crate) struct Account {
     pub(crate) sent: Traffic,
     /// Received from clients of the account.
     pub(crate) received: Traffic,
+    /// Sent to other servers of the cluster.
+    pub(crate) to_routes: Traffic,
+    /// Received from them.
+    pub(crate) from_routes: Traffic,
     /// Clients disconnected as slow consumers.
     pub(crate) slow_consumers: AtomicU64,
     /// Limits of connections, subscriptions and payloads.
@@ -153,6 +160,7 @@ impl Account {
             generation,
             watchers: Mutex::default(),
             watched: AtomicU64::new(0),
+            uncounted: Uncounted::default(),
             interest: OnceLock::new(),
             gateways: OnceLock::new(),
             askers: gateway::replies::Replies::default(),
@@ -167,6 +175,8 @@ impl Account {
             clients: AtomicI64::new(0),
             clients_total: AtomicU64::new(0),
             sent: Traffic::default(),
+            to_routes: Traffic::default(),
+            from_routes: Traffic::default(),
             received: Traffic::default(),
             slow_consumers: AtomicU64::new(0),
             limits: Mutex::default(),
@@ -232,6 +242,7 @@ impl Account {
     pub(crate) fn subscribe(&self, sub: &Arc<Sub>) -> bool {
         let added = self.sublist.write().insert(SubRef(Arc::clone(sub))).is_ok();
         if added {
+            self.uncounted.joined(sub);
             if let Some(interest) = self.interest.get() {
                 interest.joined(sub);
             }
@@ -279,6 +290,7 @@ impl Account {
 
     /// Notifies other servers and watchers that `sub` has ended.
     fn left(&self, sub: &Arc<Sub>) {
+        self.uncounted.left(sub);
         self.leave_routes(sub);
         // Other clusters learn of a leader change at once, since the next leader may be in any of them.
         if let Some(gateways) = self.gateways.get().filter(|_| marked_stream(sub).is_some()) {
@@ -349,9 +361,10 @@ impl Account {
         }
     }
 
-    /// Number of subscriptions.
+    /// Number of subscriptions, as nats-server would count them.
     pub(crate) fn subscriptions(&self) -> usize {
-        self.sublist.read().len()
+        let all = self.sublist.read().len();
+        all.saturating_sub(self.uncounted.count())
     }
 }
 

@@ -17,7 +17,7 @@ use crate::conn::{Conn, Kind, named_by};
 use crate::live::Live;
 use crate::server::Server;
 use crate::tls::Endpoint;
-use crate::{clock, tls};
+use crate::{clock, mqtt, tls};
 
 /// Takes texts without a character out of `fields`.
 fn given(fields: Value) -> Value {
@@ -140,6 +140,7 @@ impl Applicant<'_> {
         let token = connect.jwt.as_deref();
         let token = match &self.live.trust {
             Some(trust) => trust.token_of(token),
+            None if self.conn.is_mqtt() => mqtt::jwt_in(connect.pass.as_deref()),
             None => token,
         };
         let key = admission.and_then(|admission| admission.identity.user.clone());
@@ -165,6 +166,7 @@ impl Applicant<'_> {
                 "name_tag": admission.map(|admission| &admission.name),
                 "kind": if is_leaf { "Leafnode" } else { "Client" },
                 "type": (!is_leaf).then(|| self.conn.client_type()),
+                "mqtt_id": self.conn.mqtt_id.get(),
                 "nonce": signature.map(|_| self.nonce),
             })),
             "connect_opts": given(json!({

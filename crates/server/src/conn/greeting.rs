@@ -190,7 +190,7 @@ async fn read(stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> {
 }
 
 /// Whether a client that may choose TLS starts a handshake; a client that stays silent does not.
-async fn begins_handshake(stream: &TcpStream, early: &[u8], endpoint: &Endpoint) -> bool {
+pub(crate) async fn begins_handshake(stream: &TcpStream, early: &[u8], endpoint: &Endpoint) -> bool {
     if let Some(first) = early.first() {
         return *first == HANDSHAKE;
     }

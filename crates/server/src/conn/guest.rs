@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use natterjack_auth::Verdict;
-use natterjack_proto::{Connect, ServerError};
+use natterjack_proto::{Connect, ServerError, encode};
 use tokio::time::timeout;
 
 use super::login::Cause;
@@ -22,11 +22,27 @@ use crate::{clock, log, mqtt};
 
 /// Longest pause of a producer for one slow receiver.
 const STALL_MAX: Duration = Duration::from_millis(10);
+/// Time that a client has for its CONNECT on a server without logins.
+const CONNECT_TIMEOUT_NS: u64 = 120_000_000_000;
+
+/// Whether the `-ERR` line ends a connection for a reason that a retry may cure. Clients give up after "not authorized".
+fn is_transient(line: &[u8]) -> bool {
+    [
+        ServerError::AuthenticationTimeout,
+        ServerError::MaximumAccountConnections,
+    ]
+    .iter()
+    .any(|error| {
+        let mut encoded = Vec::new();
+        encode::err(&mut encoded, error);
+        encoded == line
+    })
+}
 
 impl Session {
     /// Tells a client that speaks MQTT of a refusal, as far as its protocol can express it.
     pub(super) fn say_to_guest(&mut self, bytes: &[u8]) {
-        if !self.connected && bytes.starts_with(b"-ERR") {
+        if !self.connected && bytes.starts_with(b"-ERR") && !is_transient(bytes) {
             let refusal = mqtt::refused_login(&self.conn);
             self.queue(&refusal);
         } else if log::traces()
@@ -56,7 +72,13 @@ impl Guest {
     pub(crate) fn new(server: &Arc<Server>, conn: &Arc<Conn>) -> Self {
         let account = Arc::clone(&conn.facts.lock().account);
         let mut session = Session::new(server, conn, Lane::new(server, &account));
-        let timeout_ns = session.live.auth_timeout_ns();
+        let timeout_ns = match session.live.mqtt.auth_timeout_ns {
+            0 if session.live.requires_auth() || session.live.mqtt.has_own_login() => {
+                session.live.auth_timeout_ns()
+            }
+            0 => CONNECT_TIMEOUT_NS,
+            configured => configured,
+        };
         session.auth_deadline = Some(clock::mono().saturating_add(timeout_ns));
         Self { session }
     }
@@ -98,10 +120,7 @@ impl Guest {
     ) -> Option<Cow<'a, [u8]>> {
         let session = &mut self.session;
         session.count.add(body.len());
-        let subject = session
-            .lane
-            .mapped(subject)
-            .map_or(Cow::Borrowed(subject), Cow::Owned);
+        let subject = session.lane.mapped(subject).subject(subject.into())?;
         if let Err(error) = session.check_publish(&subject, None) {
             session.refuse(&error);
             return None;
@@ -120,7 +139,7 @@ impl Guest {
     /// Whether the client may publish to `subject` once subject mappings are applied. Logs a permissions violation if not.
     pub(crate) fn check_publish(&mut self, subject: &[u8]) -> bool {
         let session = &mut self.session;
-        let mapped = session.lane.mapped(subject);
+        let mapped = session.lane.mapped(subject).subject(subject.into());
         let checked = session.check_publish(mapped.as_deref().unwrap_or(subject), None);
         checked.map_err(|error| session.refuse(&error)).is_ok()
     }

@@ -150,6 +150,8 @@ pub(crate) struct Conn {
     pub(crate) proxied: OnceLock<SocketAddr>,
     /// The client id of one that speaks MQTT.
     pub(crate) mqtt_id: OnceLock<String>,
+    /// Set on an MQTT session takeover. This connection then processes the packets already received, and closes.
+    pub(crate) is_evicted: AtomicBool,
     /// When it came.
     pub(crate) started: GoTime,
     /// Facts.
@@ -198,6 +200,7 @@ impl Conn {
             address,
             proxied: OnceLock::new(),
             mqtt_id: OnceLock::new(),
+            is_evicted: AtomicBool::new(false),
             started,
             facts: Mutex::new(Facts {
                 connect: Connect::default(),
@@ -327,7 +330,8 @@ impl Conn {
 
     /// Address of the client, as far as it is known.
     pub(crate) fn client(&self) -> SocketAddr {
-        *self.proxied.get().unwrap_or(&self.address)
+        let address = self.proxied.get().unwrap_or(&self.address);
+        SocketAddr::new(address.ip().to_canonical(), address.port())
     }
 
     /// Whether it hears its own messages.
@@ -343,6 +347,11 @@ impl Conn {
     /// Whether it understands headers.
     pub(crate) fn headers(&self) -> bool {
         self.headers.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether another server gets the headers of messages.
+    pub(crate) fn set_headers(&self, headers: bool) {
+        self.headers.store(headers, Ordering::Relaxed);
     }
 
     /// Whether it has ended.

@@ -11,7 +11,7 @@ use natterjack_subject::is_valid_publish;
 
 use super::Conn;
 use super::session::Session;
-use crate::router::lane::Lane;
+use crate::router::lane::{Lane, Mapped};
 use crate::router::message::{Routed, no_responders};
 use crate::router::sub::Target;
 
@@ -31,7 +31,11 @@ impl Session {
             from: Some(&conn),
             ..Routed::default()
         };
-        let mapped = self.lane.mapped(publish.subject);
+        let mapped = match self.lane.mapped(publish.subject) {
+            Mapped::Unchanged => None,
+            Mapped::To(subject) => Some(subject),
+            Mapped::Dropped => return self.say_ok(),
+        };
         let mut changed = None;
         if message.headers_len > 0 && self.lane.may_be_traced(message.headers()) {
             match self.trace_publish(&message, mapped.as_deref()) {

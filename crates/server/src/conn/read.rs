@@ -160,7 +160,20 @@ impl Task {
             return;
         };
         bytes = &bytes[header..];
-        self.count_early(fresh.saturating_sub(header));
+        if !self.session.must_log_in() {
+            return self.parse_bytes(bytes);
+        }
+        // Bytes behind the first line count only if that line did not start a login.
+        let fresh = &bytes[bytes.len().saturating_sub(fresh)..];
+        let first_line = memchr::memchr(b'\n', fresh).map_or(fresh.len(), |end| end + 1);
+        self.count_early(first_line);
+        self.parse_bytes(bytes);
+        if self.session.login.is_none() && !self.session.conn.is_closed() {
+            self.count_early(fresh.len() - first_line);
+        }
+    }
+
+    fn parse_bytes(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() && !self.session.conn.is_closed() {
             if self.pauses(bytes[0]) {
                 self.carry.extend_from_slice(bytes);

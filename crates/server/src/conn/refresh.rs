@@ -8,7 +8,7 @@ use natterjack_proto::{Connect, ServerError};
 use super::CloseReason;
 use super::login::Cause;
 use super::session::Session;
-use crate::clock;
+use crate::{clock, log};
 
 impl Session {
     /// Applies the configuration in force, if it has changed.
@@ -63,15 +63,21 @@ impl Session {
                 .store(verdict == Verdict::Filtered, Ordering::Relaxed);
             if !verdict.is_allowed() {
                 self.conn.drop_sub(&sub);
-                self.refuse(&ServerError::SubscriptionRevoked {
-                    subject: sub.subject.to_vec(),
-                    sid: sub.sid.to_vec(),
+                let (subject, sid) = (sub.subject.clone(), sub.sid.clone());
+                self.refuse(&match sub.queue.clone() {
+                    Some(queue) => ServerError::QueueSubscriptionRevoked { subject, queue, sid },
+                    None => ServerError::SubscriptionRevoked {
+                        subject: subject.into(),
+                        sid: sid.into(),
+                    },
                 });
+                let queue = sub.queue.as_deref().map(String::from_utf8_lossy);
+                let queue = queue.map_or_else(String::new, |queue| format!(" using queue {queue:?}"));
                 tracing::info!(
-                    "Removed sub {:?} (sid {:?}) for {} - not authorized",
+                    "Removed sub {:?}{queue} (sid {:?}) for {} - not authorized",
                     String::from_utf8_lossy(&sub.subject),
                     String::from_utf8_lossy(&sub.sid),
-                    self.conn.label()
+                    log::client::user(&self.conn.facts.lock())
                 );
             }
         }

@@ -27,7 +27,7 @@ pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: 
     let mut failed = 0_u32;
     loop {
         let is_configured = gateways.is_configured(&cluster);
-        let mut urls = gateways.known.lock().servers(&cluster);
+        let mut urls = gateways.servers(&cluster);
         // Servers of this cluster do not all connect to the same one.
         urls.shuffle(&mut rand::rng());
         let is_reported = failed == 0 || (failed + 1).is_multiple_of(REPORTS);

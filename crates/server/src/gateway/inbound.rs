@@ -76,13 +76,14 @@ async fn serve(server: Arc<Server>, gateways: Arc<Gateways>, arrival: Arrival) {
         Ok(Purpose::Gateway(info)) => info,
         Ok(Purpose::Raft(connect)) => {
             let served = Box::pin(channel::serve(&server, &mut link, *connect)).await;
-            return end(&link, served.err()).await;
+            return end(&server, &link, served.err()).await;
         }
-        Err(refused) => return end(&link, Some(refused)).await,
+        Err(refused) => return end(&server, &link, Some(refused)).await,
     };
     let (cluster, id) = (&info.gateway, &info.server_id);
     tracing::info!("{label} - Inbound gateway connection from {cluster:?} ({id}) registered");
     link.deadline = None;
+    link.probe();
     link.conn.facts.lock().connect.name.clone_from(id);
     let mut task = Task {
         inbound: Inbound {
@@ -100,16 +101,16 @@ async fn serve(server: Arc<Server>, gateways: Arc<Gateways>, arrival: Arrival) {
     // Boxed: a connection holds no memory for this future before its login.
     Box::pin(converse(&mut task)).await;
     task.leave();
-    task.link.finish().await;
+    task.link.finish(&task.server).await;
 }
 
 /// Ends a connection that has not become a gateway.
-async fn end(link: &ServerLink, refused: Option<Refused>) {
+async fn end(server: &Server, link: &ServerLink, refused: Option<Refused>) {
     if let Some(refused) = refused {
         link.refuse(refused);
     }
     log_end(&link.conn, None);
-    link.finish().await;
+    link.finish(server).await;
 }
 
 /// Purpose for which a server of another cluster has logged in.
@@ -164,7 +165,8 @@ async fn shake(
                 };
             }
             Heard::Error(text) => tracing::error!("{} - Gateway Error '{text}'", link.conn.label()),
-            _ => return Err(violation()),
+            _ if is_admitted => return Err(violation()),
+            _ => return Err(Refused::not_logged_in()),
         }
     }
 }

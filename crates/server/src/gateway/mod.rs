@@ -23,6 +23,7 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use natterjack_auth::account::ServiceImport;
+use natterjack_config::cluster::RouteUrl;
 use natterjack_config::gateways;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_proto::quote::quote;
@@ -34,6 +35,7 @@ use crate::account::Account;
 use crate::account::imports::Service;
 use crate::conn::{CloseReason, Conn};
 use crate::listen;
+use crate::remote::warn_if_insecure;
 use crate::router::across::Across;
 use crate::router::sub::Sub;
 use crate::server::Server;
@@ -137,15 +139,8 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
         let (name, url) = (&gateways.name, gateways.url(None));
         tracing::info!("Advertise address for gateway \"{name}\" is set to {url}");
     }
-    let mut blocks = options
-        .tls
-        .iter()
-        .chain(options.remotes.iter().filter_map(|remote| remote.tls.as_ref()));
-    if blocks.any(|tls| tls.insecure) {
-        tracing::warn!(
-            "TLS certificate chain and hostname of solicited gateways will not be verified. DO NOT USE IN PRODUCTION!"
-        );
-    }
+    let of_remotes = options.remotes.iter().flat_map(|remote| &remote.tls);
+    warn_if_insecure("gateways", of_remotes.chain(&options.tls));
     tokio::spawn(inbound::accept(
         Arc::clone(server),
         Arc::clone(gateways),
@@ -211,6 +206,7 @@ impl Gateways {
         let (host, port) = url.rsplit_once(':').unwrap_or((&url, "0"));
         info.host = host.trim_matches(['[', ']']).to_owned();
         info.port = port.parse().unwrap_or(0);
+        info.headers = !server.options.no_header_support;
         info.auth_required = self.options.user.is_some();
         info.tls_required = self.options.tls.is_some();
         info.max_payload =
@@ -329,6 +325,11 @@ impl Gateways {
     /// Inbound connections.
     pub(crate) fn inbound(&self) -> Vec<Inbound> {
         self.inbound.lock().clone()
+    }
+
+    /// Configured and learned addresses of the other cluster `cluster`.
+    pub(crate) fn servers(&self, cluster: &str) -> Vec<RouteUrl> {
+        self.known.lock().servers(cluster)
     }
 
     /// Whether the configuration lists `cluster`.

@@ -22,7 +22,6 @@ use crate::login::revalidate::Watch;
 use crate::remote::{self, RemoteSubs};
 use crate::router::lane::Lane;
 use crate::router::sub::{Sub, Target};
-use crate::router::trace::announces_tracing;
 use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, Speaker, converse, line_of, unquoted};
 
@@ -60,7 +59,7 @@ pub(super) async fn serve(
         Err(refused) => {
             link.refuse(refused);
             log_end(&link.conn, None);
-            link.finish().await;
+            link.finish(server).await;
             return false;
         }
     };
@@ -68,7 +67,7 @@ pub(super) async fn serve(
     tracing::info!("{label} - Outbound gateway connection to {cluster:?} ({id}) registered");
     link.deadline = None;
     link.conn.facts.lock().connect.name.clone_from(id);
-    link.conn.set_supports_tracing(announces_tracing(&info));
+    remote::note_features(server, &link.conn, &info);
     let gateway = Arc::new(Gateway {
         conn: Arc::clone(&link.conn),
         cluster: cluster.to_owned(),
@@ -92,10 +91,9 @@ pub(super) async fn serve(
     if !info.gateway_iom {
         task.want_everything();
     }
-    task.link.say(encode::PING);
     converse(&mut task).await;
     task.leave();
-    task.link.finish().await;
+    task.link.finish(&task.server).await;
     task.is_admitted
 }
 
@@ -183,6 +181,8 @@ async fn shake(
         .encode(&mut lines);
     // Not traced, since they may include a password.
     let _closed = link.conn.outbound.queue_protocol(&lines);
+    // In the same write: a later one may fail before a refusal has been read.
+    link.probe();
     link.flush();
     tracing::debug!(
         "{} - Gateway connect protocol sent to {cluster:?}",

@@ -40,6 +40,9 @@ pub(crate) trait Host: Debug + Send + Sync {
     /// Its cluster, if it belongs to one.
     fn cluster(&self) -> Option<&Arc<Cluster>>;
 
+    /// Whether it is a leaf node that is configured to join the JetStream of its hub.
+    fn extends_hub(&self) -> bool;
+
     /// Names of all clusters that can share streams, including this one; none without gateways.
     fn clusters(&self) -> BTreeSet<String>;
 

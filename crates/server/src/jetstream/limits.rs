@@ -4,10 +4,11 @@ use std::iter::Sum;
 use std::sync::Arc;
 
 use natterjack_config::options::{AccountJetStream, Options};
-use natterjack_jetstream::consumer::Limits as ConsumerLimits;
+use natterjack_jetstream::consumer::{self, Limits as ConsumerLimits};
 use natterjack_jetstream::environment::ServerLimits;
-use natterjack_jetstream::{Allowances, BatchLimits, Environment};
+use natterjack_jetstream::{Allowances, BatchLimits, Environment, StreamGroup};
 use natterjack_jsapi::account::Limits;
+use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_jsapi::{ApiError, errors};
 
@@ -259,19 +260,44 @@ impl JsAccount {
         self.environment.store(Arc::new(environment));
     }
 
-    /// Limits for consumers of a stream.
+    /// Limits for the consumer `config` of a stream: those of the tier of its own replicas.
     ///
     /// # Errors
-    /// nats-server's, when the account has no limits for streams of so many copies.
-    pub(super) fn consumer_limits(&self, of: &StreamConfig) -> Result<ConsumerLimits, ApiError> {
+    /// nats-server's, when the account has no limits for that tier.
+    pub(super) fn consumer_limits(
+        &self,
+        group: &mut StreamGroup,
+        config: &ConsumerConfig,
+    ) -> Result<ConsumerLimits, ApiError> {
         let environment = self.environment.load();
-        let server = &environment.limits;
-        let account = environment.allowances.limits(of.num_replicas)?;
+        let (server, allowances) = (&environment.limits, &environment.allowances);
+        let stream = group.stream().config();
+        let (retention, all, has_own_limit) = (
+            stream.retention,
+            stream.num_replicas.max(1),
+            stream.max_consumers > 0,
+        );
+        let replicas = |config: &ConsumerConfig| consumer::replicas(config, retention, all);
+        // Mirrors and sources also work in accounts without the tier R1.
+        let own = if config.direct { all } else { replicas(config) };
+        let account = allowances.limits(own)?;
+        let max_consumers = match account.max_consumers {
+            ..=0 if has_own_limit => 0,
+            ..=0 => server.default_max_consumers,
+            // The stream compares the limit with its consumers of all tiers.
+            most if allowances.has_tiers() => {
+                let consumers = group.consumers();
+                let configs = consumers.ids().filter_map(|id| consumers.config(id));
+                let others = configs.filter(|c| !c.direct && !c.sourcing && replicas(c) != own);
+                most.saturating_add_unsigned(others.count() as u64)
+            }
+            most => most,
+        };
         let first = |a: i64, b: i64| if a > 0 { a } else { b };
         Ok(ConsumerLimits {
             max_ack_pending: first(account.max_ack_pending, server.max_ack_pending),
             max_request_batch: server.max_request_batch,
-            max_consumers: first(account.max_consumers, server.default_max_consumers),
+            max_consumers,
         })
     }
 

@@ -84,7 +84,7 @@ impl JetStream {
     /// A text for the log.
     pub(super) fn join(self: &Arc<Self>) -> Result<(), String> {
         let cluster = self.host.cluster();
-        if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) {
+        if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) && !self.host.extends_hub() {
             return Err(
                 "JetStream cluster requires configured routes or solicited leafnode for the system account"
                     .into(),

@@ -192,7 +192,7 @@ impl JetStream {
     /// Whether the servers of a cluster have streams together.
     pub(crate) fn is_clustered(&self) -> bool {
         let cluster = self.host.cluster();
-        cluster.is_some_and(|cluster| cluster.options.port != 0)
+        cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.extends_hub()
     }
 
     /// The list of streams of the cluster, once it is read.

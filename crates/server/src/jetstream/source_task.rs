@@ -209,7 +209,10 @@ impl SourceTask<'_> {
     /// Requests the messages of `ask` and stores deliveries until they end; `None` when the copying stream has ended.
     pub(super) async fn run(&self, ask: &Ask) -> Option<()> {
         let config = self.stream.config();
-        let mut source = RemoteSource::new(ask, self.account.copier(&config), &mut rand::random);
+        let Some((_, stored)) = self.look().await? else {
+            return Some(());
+        };
+        let mut source = RemoteSource::resuming(ask, stored, self.account.copier(&config), &mut rand::random);
         let mailbox = Arc::new(Mailbox::new(DELIVERED_BYTES_MAX));
         let deliveries = Intake::subscription(&mailbox, source.deliver_subject(), false);
         self.account.account.subscribe(&deliveries);

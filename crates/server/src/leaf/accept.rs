@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::errors::SAME_CLUSTER;
 use super::rules::Rules;
 use super::task::{self, Terms, opened};
-use super::{LeafNodes, compression};
+use super::{LeafNodes, compression, extension};
 use crate::account::Account;
 use crate::conn::CloseReason;
 use crate::conn::io::Io;
@@ -76,7 +76,7 @@ async fn serve(server: Arc<Server>, leafs: Arc<LeafNodes>, io: Io, address: Sock
         Err(refused) => {
             link.refuse(refused);
             task::log_end(&link.conn, None);
-            Box::pin(link.finish()).await;
+            Box::pin(link.finish(&server)).await;
         }
     }
 }
@@ -152,7 +152,7 @@ async fn shake(
                 let theirs = LeafInfo::parse(&json).map_err(violation)?.compression;
                 let own = match link.conn.io.websocket() {
                     Some(_) => Compression::Off,
-                    None => compression(&leafs.options.compression),
+                    None => compression(&server.live.load().leafnodes, None),
                 };
                 let mode = own.agreed(&theirs);
                 let mut line = Vec::new();
@@ -161,8 +161,9 @@ async fn shake(
             }
             Heard::Error(text) => {
                 tracing::error!("{} - Leafnode Error '{text}'", link.conn.label());
+                return Err(Refused::not_logged_in());
             }
-            Heard::Other => return Err(Refused::silently(CloseReason::ProtocolViolation)),
+            Heard::Other => return Err(Refused::not_logged_in()),
         }
     };
     let connect = LeafConnect::parse(&connect).map_err(violation)?;
@@ -260,6 +261,7 @@ async fn enter(
     mut info: LeafInfo,
 ) -> Result<Terms, Refused> {
     link.conn.set_supports_tracing(supports_tracing(connect.protocol));
+    link.conn.set_headers(connect.headers && info.headers);
     let mut login = Login::new(server, &link.conn, credentials(connect), &info.nonce);
     let Admitted { grant, account } = match login.run(None).await {
         Ok(admitted) => admitted,
@@ -276,6 +278,7 @@ async fn enter(
     info.remote_account = account.name.to_string();
     info.acc_is_sys = *account.name == *server.system_account();
     (info.import, info.export) = rules.encode();
+    info.nj_extends = extension::accepts(server, &account, connect);
     info.nj_queue_permissions = rules.has_queue_entries();
     tell(link, &info);
     {
@@ -296,7 +299,9 @@ async fn enter(
         domain: connect.domain.clone(),
         remote_account: connect.remote_account.clone(),
         is_spoke: connect.is_hub,
+        shares_jetstream: info.nj_extends,
         is_isolated: leafs.options.isolate || connect.isolate,
         rules: rules.denying(denied, []),
+        remote: None,
     })
 }

@@ -9,6 +9,7 @@ use natterjack_config::cluster::RouteUrl;
 use natterjack_config::leafnodes::{Proxy, Remote};
 use natterjack_config::tls::Tls;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -20,6 +21,7 @@ use crate::clock;
 use crate::conn::io::Io;
 use crate::dial::{self, TlsNames};
 use crate::login::revalidate::Watch;
+use crate::operator;
 use crate::server::Server;
 use crate::server_link::worded;
 use crate::tls::Endpoint;
@@ -87,6 +89,7 @@ pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Rem
     let tls_names = TlsNames::default();
     let mut failed = 0;
     let mut absence = Absence::default();
+    leafs.extension.await_decision(&server, &remote).await;
     loop {
         let url = urls.lock().next();
         let Some(url) = url else { return };
@@ -189,6 +192,14 @@ async fn through(proxy: &Proxy, address: &str, usual_ns: u64) -> Result<(Io, Soc
     Ok((io, peer))
 }
 
+/// Waits until this server's cluster has another name.
+async fn renamed(renames: Option<watch::Receiver<()>>) {
+    match renames {
+        Some(mut renames) => drop(renames.changed().await),
+        None => pending().await,
+    }
+}
+
 /// One attempt to connect to a hub.
 struct Attempt<'a> {
     server: &'a Arc<Server>,
@@ -205,6 +216,7 @@ impl Attempt<'_> {
     async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, String> {
         let (server, remote) = (self.server, self.remote);
         let name = remote.local_account();
+        operator::ensure(server, name).await;
         let Some(account) = server.accounts.get(name) else {
             return Err(format!(
                 "Unable to lookup account {name} for solicited leafnode connection"
@@ -230,13 +242,15 @@ impl Attempt<'_> {
         let mut solicited = Solicited {
             server,
             remote,
+            extension: &self.leafs.extension,
             url,
             tls_names: self.tls_names,
             account: &account,
             link: &mut link,
-            usual_compression: &self.leafs.options.compression,
             pause: None,
         };
+        let renames = server.cluster.get().map(|cluster| cluster.renamed.subscribe());
+        let joins = self.leafs.extension.watch();
         let shaken = solicited.shake().await;
         let pause = solicited.pause;
         match shaken {
@@ -244,18 +258,22 @@ impl Attempt<'_> {
                 self.absence.end();
                 let discovered = self.discovered();
                 discovered(&info);
-                link.say(natterjack_proto::encode::PING);
                 let (leafs, hub) = (Arc::clone(self.leafs), remote.clone());
                 link.watch =
                     Watch::dialled(server, &link.conn, move || Some(leafs.current(&hub)?.tls?.pinned));
                 let (server, leafs) = (Arc::clone(server), Arc::clone(self.leafs));
-                Ok(task::run(server, leafs, link, terms, Some(discovered)).await)
+                tokio::select! {
+                    pause = task::run(server, leafs, link, terms, Some(discovered)) => Ok(pause),
+                    // Reconnect: the hub suppresses echoes by the cluster name in CONNECT.
+                    () = renamed(renames) => Ok(None),
+                    () = joins.outdates(&info) => Ok(Some(Duration::ZERO)),
+                }
             }
             Err(refused) => {
                 self.absence.begin(server, remote);
                 link.refuse(refused);
                 task::log_end(&link.conn, None);
-                link.finish().await;
+                link.finish(server).await;
                 Ok(pause)
             }
         }

@@ -51,7 +51,9 @@ fn weight(leaf: &Leaf, sub: &Sub) -> usize {
         Target::Leaf(remote) => {
             let other = &remote.leaf;
             let is_hidden = leaf.is_isolated || (leaf.is_spoke && other.is_spoke);
-            let is_own = std::ptr::eq(&**other, leaf) || is_of(other.remote_cluster.as_bytes());
+            // A leaf node's own interest is hidden from it, unless it came through an import from another account.
+            let is_own = Arc::ptr_eq(&other.account, &leaf.account)
+                && (std::ptr::eq(&**other, leaf) || is_of(other.remote_cluster.as_bytes()));
             if is_own || (is_hidden && !is_loop) {
                 return 0;
             }

@@ -1,16 +1,19 @@
 //! One connection between a leaf node and its hub, as tasks that send messages over it use it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use natterjack_config::cluster::Compression;
+use natterjack_config::leafnodes::Remote;
 use natterjack_proto::route::{self, Sender};
+use parking_lot::Mutex;
 
 use super::rules::Rules;
 use crate::account::Account;
-use crate::conn::Conn;
 use crate::conn::write::Queued;
+use crate::conn::{CloseReason, Conn};
 use crate::router::message::{Routed, Via};
-use crate::server_link::{self, say};
+use crate::server_link::{self, level, say};
 
 /// Prefixes of replies that only servers make. The other servers of a leaf node's cluster may lack the way back for them.
 const REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
@@ -32,6 +35,10 @@ pub(crate) struct Leaf {
     pub(crate) is_spoke: bool,
     /// Whether this server hides the interest of other leaf nodes from the other server.
     pub(crate) is_isolated: bool,
+    /// The remote that this server dialled; `None` if it accepted the connection.
+    pub(super) remote: Option<Remote>,
+    /// This server's setting for the compression, which a reload may change.
+    pub(super) compression: Mutex<Compression>,
     /// Subjects whose messages may cross the connection.
     pub(crate) rules: Rules,
     /// Number of the other server's subscriptions over this connection.
@@ -58,6 +65,20 @@ impl Leaf {
             Via::Leaf(from) => !std::ptr::eq(&**from, self),
         };
         concerns_it && !message.is_of(Some(self.remote_cluster.as_bytes())) && self.rules.sends(to, queue)
+    }
+
+    /// Applies the compression `mode` of a reload. Turning it on or off takes a new handshake.
+    pub(super) fn set_compression(&self, mode: Compression) {
+        let before = std::mem::replace(&mut *self.compression.lock(), mode);
+        if before == mode || self.conn.io.websocket().is_some() {
+            return;
+        }
+        let round_trip_ns = self.conn.round_trip_ns.load(Ordering::Relaxed);
+        match (self.conn.io.s2(), level(mode, round_trip_ns)) {
+            (Some(s2), Some(level)) => s2.set_level(level),
+            (None, _) if mode == Compression::Off => {}
+            _ => self.conn.close(CloseReason::ClientClosed),
+        }
     }
 
     /// Sends the other server the number of subscriptions for `key`, which is `subject` or `subject queue`.

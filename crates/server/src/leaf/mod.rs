@@ -7,8 +7,10 @@
 //! ```
 
 mod accept;
+mod credentials;
 mod dial;
 mod errors;
+pub(crate) mod extension;
 pub(crate) mod interest;
 pub(crate) mod link;
 mod rules;
@@ -33,14 +35,21 @@ use crate::listen;
 use crate::server::{GIT_COMMIT, GO_VERSION, Server};
 use crate::server_link::say;
 use crate::tls::Endpoint;
+use extension::Extension;
 use link::Leaf;
 
 /// Version of the protocol between servers.
 const PROTOCOL: i32 = 3;
 
-/// Compression as `text` configures it.
-fn compression(text: &str) -> Compression {
-    Compression::parse(text).unwrap_or(Compression::Off)
+/// Configured compression of the connection to `remote`, or of an accepted one.
+fn compression(options: &leafnodes::LeafNodes, remote: Option<&Remote>) -> Compression {
+    match remote
+        .map_or(&options.compression, |remote| &remote.compression)
+        .as_str()
+    {
+        "" | "on" | "enabled" | "true" => Compression::Auto,
+        mode => Compression::parse(mode).unwrap_or(Compression::Off),
+    }
 }
 
 /// The connections of this server to leaf nodes and hubs.
@@ -49,6 +58,8 @@ pub(crate) struct LeafNodes {
     /// The `leafnodes` block at the start of the server; `hubs` has the present hubs.
     pub(crate) options: leafnodes::LeafNodes,
     hubs: Mutex<Hubs>,
+    /// Whether this server joins the JetStream of a hub.
+    pub(crate) extension: Extension,
     /// Address of the leaf node listener.
     pub(crate) listening: OnceLock<SocketAddr>,
     /// TLS of the leaf node listener.
@@ -61,6 +72,8 @@ pub(crate) struct LeafNodes {
 struct Hubs {
     /// The hubs of the present configuration.
     remotes: Vec<Remote>,
+    /// The present `compression` of the block.
+    compression: String,
     /// One task per enabled hub; it keeps the connection open.
     tasks: Vec<(Remote, AbortHandle)>,
 }
@@ -70,8 +83,10 @@ pub(crate) fn prepare(server: &Server, options: leafnodes::LeafNodes, tls: Optio
     let leafs = LeafNodes {
         hubs: Mutex::new(Hubs {
             remotes: options.remotes.clone(),
+            compression: options.compression.clone(),
             tasks: Vec::new(),
         }),
+        extension: Extension::new(server, &options.remotes),
         options,
         listening: OnceLock::new(),
         tls: ArcSwapOption::from_pointee(tls),
@@ -97,9 +112,15 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
         tracing::info!("Listening for leafnode connections on {address}");
         tokio::spawn(accept::accept(Arc::clone(server), Arc::clone(leafs), listener));
     }
+    warn_if_insecure(&leafs.options);
     let remotes = leafs.remotes().into_iter();
     leafs.connect(server, remotes.filter(|remote| !remote.disabled));
     Ok(())
+}
+
+fn warn_if_insecure(options: &leafnodes::LeafNodes) {
+    let of_remotes = options.remotes.iter().flat_map(|remote| &remote.tls);
+    crate::remote::warn_if_insecure("leafnodes", of_remotes.chain(&options.tls));
 }
 
 /// Serves a leaf node at `address` after its WebSocket handshake.
@@ -117,12 +138,24 @@ pub(crate) fn follow(server: &Arc<Server>, fresh: leafnodes::LeafNodes, changes:
     let Some(leafs) = server.leafnodes.get() else {
         return;
     };
+    warn_if_insecure(&fresh);
+    for leaf in leafs.links() {
+        let mut remotes = fresh.remotes.iter();
+        match leaf
+            .remote
+            .as_ref()
+            .map(|old| remotes.find(|new| new.is_same_hub(old)))
+        {
+            Some(None) => {}
+            remote => leaf.set_compression(compression(&fresh, remote.flatten())),
+        }
+    }
     let is_gone = |remote: &Remote| {
         let mut removed = changes.removed.iter();
-        removed.any(|other| other.named() == remote.named())
+        removed.any(|other| other.is_same_hub(remote))
     };
     let mut hubs = leafs.hubs.lock();
-    hubs.remotes = fresh.remotes;
+    (hubs.remotes, hubs.compression) = (fresh.remotes, fresh.compression);
     let (gone, stay): (Vec<_>, Vec<_>) = std::mem::take(&mut hubs.tasks)
         .into_iter()
         .partition(|(remote, _)| is_gone(remote));
@@ -141,8 +174,7 @@ impl LeafNodes {
 
     /// The hub `remote` as it is configured now. A reload may have changed its TLS settings.
     fn current(&self, remote: &Remote) -> Option<Remote> {
-        let is_same =
-            |other: &&Remote| other.urls == remote.urls && other.local_account() == remote.local_account();
+        let is_same = |other: &&Remote| other.is_same_hub(remote);
         self.hubs.lock().remotes.iter().find(is_same).cloned()
     }
 
@@ -153,6 +185,7 @@ impl LeafNodes {
     pub(crate) fn changes(&self, fresh: &leafnodes::LeafNodes) -> Result<leafnodes::Hubs, String> {
         let mut now = self.options.clone();
         now.remotes = self.remotes();
+        now.compression.clone_from(&self.hubs.lock().compression);
         now.changes(fresh)
     }
 
@@ -209,7 +242,9 @@ impl LeafNodes {
         (info.version, info.proto) = (NATS_SERVER_VERSION.into(), PROTOCOL);
         (info.git_commit, info.go) = (GIT_COMMIT.into(), GO_VERSION.into());
         (info.host, info.port) = self.address(local);
-        info.auth_required = live.listeners().has_leaf_users() || live.requires_auth();
+        info.headers = !server.options.no_header_support;
+        // A leaf node must always send CONNECT first.
+        info.auth_required = true;
         let tls = self.tls.load();
         info.tls_required = tls.is_some();
         info.tls_verify = tls.as_ref().is_some_and(|tls| tls.options.verify);
@@ -219,29 +254,30 @@ impl LeafNodes {
         info.domain.clone_from(&live.options.jetstream.domain);
         let cluster = server.cluster.get();
         info.ws_connect_urls = cluster.map_or_else(Vec::new, |cluster| cluster.websocket_urls());
-        info.compression = compression(&self.options.compression).name().into();
+        info.compression = compression(&live.leafnodes, None).name().into();
         info.api_lvl = API_LEVEL.unsigned_abs();
         info.info_on_connect = true;
+        info.nj_extends = extension::offers(server);
         let address = listen::join(&info.host, info.port);
         info.ip.clone_from(&address);
-        let urls = if self.options.no_advertise {
-            Vec::new()
-        } else {
-            let others = cluster.map_or_else(Vec::new, |cluster| cluster.leafnode_urls());
-            std::iter::once(address).chain(others).collect()
-        };
-        info.leafnode_urls = Some(urls);
+        let own = Some(address).filter(|_| !self.options.no_advertise);
+        let others = cluster.map_or_else(Vec::new, |cluster| cluster.leafnode_urls());
+        info.leafnode_urls = Some(own.into_iter().chain(others).collect());
         info
     }
 
     /// Starts interest and messages over `leaf`. Closes an older connection between the same servers and accounts.
     fn add(&self, leaf: &Arc<Leaf>) {
         let is_same = |other: &Arc<Leaf>| {
-            other.remote_name == leaf.remote_name
+            // Different hubs may have the same name, and it is the accepting side that sees a duplicate.
+            other.remote.is_none()
+                && leaf.remote.is_none()
+                && !leaf.remote_name.is_empty()
+                && !leaf.remote_account.is_empty()
+                && other.remote_name == leaf.remote_name
                 && other.remote_cluster == leaf.remote_cluster
                 && other.remote_account == leaf.remote_account
                 && Arc::ptr_eq(&other.account, &leaf.account)
-                && other.is_spoke == leaf.is_spoke
         };
         let mut links = self.links.lock();
         let before = links.iter().position(is_same).map(|at| links.remove(at));

@@ -5,10 +5,14 @@ use natterjack_auth::{Permissions, Rule, SubjectRules};
 use natterjack_proto::route::SubjectPermission;
 use natterjack_subject::is_literal;
 
+use crate::server_link::announced;
+
 /// Prefix of the subject by which an account detects a loop.
 pub(super) const LOOP: &[u8] = b"$LDS.";
-/// JetStream subjects that never cross.
-const JETSTREAM: [&str; 3] = ["$JS.API.>", "$KV.>", "$OBJ.>"];
+/// The JetStream API of a server itself.
+const API: &str = "$JS.API.>";
+/// JetStream subjects that do not cross.
+const JETSTREAM: [&str; 3] = [API, "$KV.>", "$OBJ.>"];
 /// The usual reply subjects. A leaf node with `allow_responses` is asked for them, and each message must answer a request.
 const RESPONSES: [&str; 3] = ["_INBOX.>", "_R_.>", "$JS.ACK.>"];
 
@@ -22,6 +26,8 @@ pub(crate) struct Rules {
     enforced: Permissions,
     /// `enforced` with the subjects on which responses may come, if the other server may send any.
     wanted: Option<Permissions>,
+    /// The permissions for requests to this server's JetStream API, if it takes them despite its own deny entries.
+    api: Option<Permissions>,
     /// Set for a hub that closes the connection on literal interest that only an entry for a queue group allows.
     pub(super) ignores_queue_entries: bool,
 }
@@ -53,6 +59,7 @@ impl Rules {
             agreed: permissions.clone(),
             enforced: permissions,
             wanted,
+            api: None,
             ignores_queue_entries: false,
         }
     }
@@ -71,6 +78,12 @@ impl Rules {
         self
     }
 
+    /// Keeps the JetStream API open to the other server, as far as the present rules allow, whatever is denied later.
+    pub(super) fn offering_api(mut self) -> Self {
+        self.api = Some(self.enforced.clone());
+        self
+    }
+
     /// Whether the other server may answer requests on subjects that it cannot publish to.
     pub(crate) const fn may_respond(&self) -> bool {
         self.wanted.is_some()
@@ -83,7 +96,8 @@ impl Rules {
 
     /// Whether this server accepts messages on `subject`.
     pub(crate) fn takes(&self, subject: &[u8]) -> bool {
-        allows(&self.enforced, Action::Publish, subject, None)
+        let api = self.api.as_ref().filter(|_| subject.starts_with(b"$JS.API."));
+        allows(api.unwrap_or(&self.enforced), Action::Publish, subject, None)
     }
 
     /// Whether this server accepts the other one's interest in `subject`.
@@ -93,7 +107,11 @@ impl Rules {
 
     /// Whether this server announces interest in `subject`.
     pub(crate) fn asks(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
-        let wanted = self.wanted.as_ref().unwrap_or(&self.enforced);
+        let api = self
+            .api
+            .as_ref()
+            .filter(|_| subject == API.as_bytes() && queue.is_none());
+        let wanted = api.or(self.wanted.as_ref()).unwrap_or(&self.enforced);
         let is_risky = self.ignores_queue_entries && queue.is_some() && is_literal(subject);
         allows(wanted, Action::Announce, subject, queue)
             && (!is_risky || allows(wanted, Action::Announce, subject, None))
@@ -123,7 +141,7 @@ impl Rules {
         {
             allow.extend(parse(RESPONSES));
         }
-        (encode(&self.agreed.subscribe), encode(&publish))
+        (announced(&self.agreed.subscribe), announced(&publish))
     }
 
     /// Whether the other server may subscribe to some subjects in certain queue groups only.
@@ -177,25 +195,6 @@ pub(crate) fn apart(here: Side<'_>, there: &str) -> SeparateSubjects {
     }
 }
 
-/// Encodes the rules for the other server.
-fn encode(rules: &SubjectRules) -> Option<SubjectPermission> {
-    let texts = |rules: &[Rule]| -> Vec<String> {
-        let text = |rule: &Rule| {
-            let subject = String::from_utf8_lossy(rule.subject.as_bytes());
-            match &rule.queue {
-                Some(queue) => format!("{subject} {}", String::from_utf8_lossy(queue.as_bytes())),
-                None => subject.into_owned(),
-            }
-        };
-        rules.iter().map(text).collect()
-    };
-    let told = SubjectPermission {
-        allow: rules.allow.as_deref().map(texts).unwrap_or_default(),
-        deny: texts(&rules.deny),
-    };
-    (told != SubjectPermission::default()).then_some(told)
-}
-
 /// Reads the rules of another server. An entry that does not parse allows and denies nothing.
 fn decode(told: Option<&SubjectPermission>) -> SubjectRules {
     let Some(told) = told else {
@@ -225,8 +224,8 @@ mod tests {
         // nats-server sends this for a user that may publish to p.> and subscribe to s.>, but not to s.x.
         let import = permission(&["s.>", "_INBOX.>"], &["s.x"]);
         let export = permission(&["p.>"], &[]);
-        assert_eq!(encode(&decode(Some(&import))).as_ref(), Some(&import));
-        assert_eq!(encode(&SubjectRules::default()), None);
+        assert_eq!(announced(&decode(Some(&import))).as_ref(), Some(&import));
+        assert_eq!(announced(&SubjectRules::default()), None);
         let rules = Rules::decode(Some(&import), Some(&export)).denying(["p.secret"], ["s.secret"]);
         let sends = |subject: &str| rules.sends(subject.as_bytes(), None);
         assert!(sends("p.a") && !sends("$JS.ACK.S.c.1.1.1.1.0") && !sends("_R_.x"));

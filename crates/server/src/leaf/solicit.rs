@@ -13,9 +13,10 @@ use natterjack_proto::ws::Dial;
 use tokio::time::timeout;
 
 use super::errors::log_error;
+use super::extension::Extension;
 use super::rules::Rules;
 use super::task::Terms;
-use super::{PROTOCOL, compression, websocket};
+use super::{PROTOCOL, compression, credentials, websocket};
 use crate::account::Account;
 use crate::clock;
 use crate::conn::CloseReason;
@@ -33,13 +34,12 @@ const ANSWER_NS: u64 = 2_000_000_000;
 pub(super) struct Solicited<'a> {
     pub(super) server: &'a Arc<Server>,
     pub(super) remote: &'a Remote,
+    pub(super) extension: &'a Extension,
     /// The URL this server dialled.
     pub(super) url: &'a RouteUrl,
     pub(super) tls_names: &'a TlsNames,
     pub(super) account: &'a Arc<Account>,
     pub(super) link: &'a mut ServerLink,
-    /// Compression when the remote does not configure it.
-    pub(super) usual_compression: &'a str,
     /// Pause before the next attempt, if longer than usual.
     pub(super) pause: Option<Duration>,
 }
@@ -132,7 +132,7 @@ impl Solicited<'_> {
         connect.is_hub = remote.hub;
         // A server without a cluster sends its own name.
         connect.cluster = cluster.unwrap_or_else(|| server.name.clone());
-        connect.headers = true;
+        connect.headers = self.link.conn.headers();
         connect.jetstream = server.jetstream().is_some();
         connect.deny_pub.clone_from(&remote.deny_imports);
         connect.isolate = remote.request_isolation;
@@ -142,7 +142,7 @@ impl Solicited<'_> {
         connect.protocol = PROTOCOL.unsigned_abs().into();
         if !remote.credentials.is_empty() {
             let file = &remote.credentials;
-            let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
+            let text = credentials::read(file).map_err(|error| format!("{file}: {error}"))?;
             let (jwt, seed) = creds::parse(&text).map_err(|error| format!("{file}: {error}"))?;
             connect.jwt = jwt.to_owned();
             (_, connect.sig) = creds::sign(seed, nonce).map_err(|error| format!("{file}: {error}"))?;
@@ -175,8 +175,8 @@ impl Solicited<'_> {
         if let Some(path) = &self.url.websocket {
             self.open_websocket(path).await?;
         }
-        let stale = Refused::silently(CloseReason::StaleConnection);
-        let first = self.info(self.remote.first_info_timeout_ns, &stale).await?;
+        let late = Refused::silently(CloseReason::ReadError);
+        let first = self.info(self.remote.first_info_timeout_ns, &late).await?;
         if !first.is_of_leafnode_port() {
             let label = self.link.conn.label();
             tracing::error!("{label} - attempted to connect to wrong port");
@@ -191,32 +191,35 @@ impl Solicited<'_> {
             }
             self.compress(first).await?
         };
-        let connect = self.connect(&first.nonce).map_err(|text| {
+        let has_headers = first.headers && !self.server.options.no_header_support;
+        self.link.conn.set_headers(has_headers);
+        let mut connect = self.connect(&first.nonce).map_err(|text| {
             tracing::error!("{} - {text}", self.link.conn.label());
             Refused::silently(CloseReason::AuthenticationFailure)
         })?;
+        connect.nj_extends = self.extension.requests(self.server, self.account, &first);
         let mut line = Vec::new();
         connect.encode(&mut line);
         // The log must not show CONNECT: it may hold a password.
         let _closed = self.link.conn.outbound.queue_protocol(&line);
         self.link.flush();
         tracing::debug!("{} - Remote leafnode connect msg sent", self.link.conn.label());
-        let info = if first.info_on_connect {
+        let mut info = if first.info_on_connect {
             self.answer().await?
         } else {
             first
         };
+        info.nj_extends &= connect.nj_extends;
+        if *self.account.name == *self.server.system_account() {
+            self.extension.decide(self.server, &info);
+        }
         self.link.conn.set_supports_tracing(supports_tracing(info.proto));
         Ok((self.terms(&info), info))
     }
 
     /// Compresses the connection if both sides want it; the hub sends its INFO again then.
     async fn compress(&mut self, first: LeafInfo) -> Result<LeafInfo, Refused> {
-        let own = match self.remote.compression.as_str() {
-            "" => self.usual_compression,
-            own => own,
-        };
-        let own = compression(own);
+        let own = compression(&self.server.live.load().leafnodes, Some(self.remote));
         let mode = own.agreed(&first.compression);
         if level(mode, 0).is_none() {
             return Ok(first);
@@ -262,8 +265,10 @@ impl Solicited<'_> {
             cluster: info.cluster.clone(),
             domain: info.domain.clone(),
             remote_account: info.remote_account.clone(),
+            remote: Some(self.remote.clone()),
             is_spoke: !self.remote.hub,
-            is_isolated: self.remote.isolate,
+            shares_jetstream: info.nj_extends,
+            is_isolated: self.remote.isolate || self.server.live.load().leafnodes.isolate,
             rules: rules.denying(
                 exports.iter().map(String::as_str),
                 imports.iter().map(String::as_str),

@@ -8,21 +8,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use natterjack_auth::jwt::Admission;
+use natterjack_config::cluster::Compression;
+use natterjack_config::leafnodes::Remote;
 use natterjack_proto::encode;
 use natterjack_proto::leaf::LeafInfo;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{Forwarded, Interest, RouteOp, Scope};
 
-use super::LeafNodes;
 use super::errors::{log_error, loop_detected, pause_after};
 use super::link::{Leaf, LeafSub};
 use super::rules::{LOOP, Rules, Side, apart};
+use super::{LeafNodes, compression};
 use crate::account::Account;
+use crate::account::uncounted::is_counted;
 use crate::conn::io::Io;
 use crate::conn::{CloseReason, Conn, Kind};
 use crate::gateway::replies::{Origin, PREFIX};
 use crate::login::limits::{max_payload, max_subscriptions};
-use crate::router::lane::Lane;
+use crate::peers::tunnel;
+use crate::router::lane::{Lane, Mapped};
 use crate::router::message::Via;
 use crate::router::sub::Sub;
 use crate::router::trace::Link;
@@ -39,8 +43,12 @@ pub(super) struct Terms {
     pub(super) domain: String,
     pub(super) remote_account: String,
     pub(super) is_spoke: bool,
+    /// Whether both servers belong to one JetStream.
+    pub(super) shares_jetstream: bool,
     pub(super) is_isolated: bool,
     pub(super) rules: Rules,
+    /// The remote that this server dialled.
+    pub(super) remote: Option<Remote>,
 }
 
 /// Takes further addresses of the hub from its INFO.
@@ -89,16 +97,27 @@ pub(super) fn log_end(conn: &Conn, remote: Option<&str>) {
     );
 }
 
-/// Keeps the JetStream systems of both servers apart, unless the account's JetStream is on the other side.
+/// Keeps the JetStream systems of both servers apart, unless they are one or the account's JetStream is on the other side.
 fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
     let live = server.live.load();
     let (account, label) = (&*terms.account.name, conn.label());
-    let rules = terms.rules.clone();
+    let mut rules = terms.rules.clone();
+    let is_system = account == server.system_account();
+    if terms.shares_jetstream {
+        if is_system {
+            let (domain, name) = (&terms.domain, &terms.name);
+            tracing::info!(
+                "{label} - Extending JetStream domain {domain:?} as System Account connected from server {name}"
+            );
+        }
+        return rules;
+    }
     let here = Side {
         domain: &live.options.jetstream.domain,
         has_jetstream: server.jetstream().is_some(),
     };
-    if account == server.system_account() {
+    if is_system {
+        rules = rules.denying([tunnel::SUBJECTS], [tunnel::SUBJECTS]);
         let cluster = if terms.is_spoke {
             ""
         } else {
@@ -127,6 +146,10 @@ fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
         );
         return rules;
     }
+    if here.has_jetstream && !terms.is_spoke && !is_system {
+        // The leaf node decides whether it uses the hub's JetStream, by an empty `default_js_domain`.
+        rules = rules.offering_api();
+    }
     let apart = apart(here, &terms.domain);
     match &apart.line {
         Some(line) => tracing::info!("{label} - {line}"),
@@ -153,6 +176,7 @@ pub(super) async fn run(
 ) -> Option<Duration> {
     let rules = separated(&server, &link.conn, &terms);
     link.deadline = None;
+    link.probe();
     let leaf = Arc::new(Leaf {
         conn: Arc::clone(&link.conn),
         account: Arc::clone(&terms.account),
@@ -161,6 +185,8 @@ pub(super) async fn run(
         remote_account: terms.remote_account,
         is_spoke: terms.is_spoke,
         is_isolated: terms.is_isolated,
+        compression: compression(&server.live.load().leafnodes, terms.remote.as_ref()).into(),
+        remote: terms.remote,
         rules,
         subscriptions: 0.into(),
     });
@@ -184,7 +210,7 @@ pub(super) async fn run(
     };
     converse(&mut task).await;
     task.leave();
-    task.link.finish().await;
+    task.link.finish(&task.server).await;
     task.pause
 }
 
@@ -199,7 +225,7 @@ impl Speaker for Task {
             RouteOp::Unsub(interest) => self.on_interest_gone(interest),
             RouteOp::Message(message) => return self.on_message(message, shared),
             RouteOp::Ping => self.link.say(encode::PONG),
-            RouteOp::Pong => self.link.on_pong(),
+            RouteOp::Pong => self.on_pong(),
             RouteOp::Info { json } => {
                 if let (Some(discovered), Ok(info)) = (&self.discovered, LeafInfo::parse(json)) {
                     discovered(&info);
@@ -218,6 +244,15 @@ impl Speaker for Task {
 }
 
 impl Task {
+    fn on_pong(&mut self) {
+        // The level follows the round trip, in the mode of the last reload. `accept` keeps the other server's mode.
+        let own = *self.leaf.compression.lock();
+        if own != Compression::Accept {
+            self.link.compression = Some(own);
+        }
+        self.link.on_pong();
+    }
+
     fn on_error(&mut self, text: &str) {
         self.pause = log_error(&self.link.conn, text).or(self.pause);
     }
@@ -271,8 +306,12 @@ impl Task {
         };
         let sub = Sub::leaf(subject, interest.queue, remote);
         if account.subscribe(&sub) {
-            self.leaf.subscriptions.fetch_add(1, Ordering::Relaxed);
+            self.leaf
+                .subscriptions
+                .fetch_add(is_counted(&sub).into(), Ordering::Relaxed);
             self.subs.insert(key, sub);
+        } else {
+            self.link.say(b"-ERR 'Invalid Subscription'\r\n");
         }
         Ok(())
     }
@@ -304,7 +343,9 @@ impl Task {
     fn on_interest_gone(&mut self, interest: &Interest<'_>) {
         if let Some(sub) = self.subs.remove(&line_of(interest)) {
             self.lane.account.unsubscribe(&sub);
-            self.leaf.subscriptions.fetch_sub(1, Ordering::Relaxed);
+            self.leaf
+                .subscriptions
+                .fetch_sub(is_counted(&sub).into(), Ordering::Relaxed);
         }
     }
 
@@ -331,16 +372,16 @@ impl Task {
         {
             self.lane.note_asker(&mut routed);
         }
-        let Some(to) = &mapped else {
-            self.lane
-                .route_inbound(Link::Leaf(&self.leaf), subject, subject, &routed);
-            return Ok(());
+        let to = match &mapped {
+            Mapped::Unchanged => subject,
+            Mapped::Dropped => return Ok(()),
+            Mapped::To(to) => {
+                routed = routed.renamed(subject, to);
+                // The other server knows of no queue group behind the subject that it sent to.
+                routed.groups = routed.groups.filter(|groups| groups.iter().next().is_some());
+                to
+            }
         };
-        if *routed.subject == *subject {
-            routed.subject = to;
-        }
-        // The other server knows of no queue group behind the subject that it sent to.
-        routed.groups = routed.groups.filter(|groups| groups.iter().next().is_some());
         self.lane
             .route_inbound(Link::Leaf(&self.leaf), subject, to, &routed);
         Ok(())
@@ -354,13 +395,15 @@ impl Task {
         let account = Arc::clone(&self.lane.account);
         account.leafs.detach(&self.leaf);
         self.leafs.remove(&self.leaf);
-        let subs: Vec<_> = std::mem::take(&mut self.subs).into_values().collect();
+        let mut subs: Vec<_> = std::mem::take(&mut self.subs).into_values().collect();
         account.unsubscribe_all(&subs);
         self.lane.flush();
         let conn = &self.link.conn;
         log_end(conn, Some(&self.leaf.remote_name));
         let reason = conn.facts.lock().reason.unwrap_or(CloseReason::ClientClosed);
         system::on_closed(&self.server, conn, reason);
+        subs.retain(|sub| is_counted(sub));
+        self.server.remember_closed(conn, subs);
     }
 }
 

@@ -5,10 +5,12 @@ use natterjack_auth::jwt::Admission;
 use natterjack_proto::quote::quote;
 use natterjack_proto::{ClientOp, Connect, ParseError, Publish, ServerError};
 
+use crate::conn::Facts;
+
 /// Stands for a secret.
 const REDACTED: &str = "[REDACTED]";
 /// Fields of CONNECT that are secret.
-const SECRETS: [&str; 5] = ["pass", "auth_token", "nkey", "sig", "jwt"];
+const SECRETS: [&str; 6] = ["pass", "auth_token", "nkey", "sig", "proxy_sig", "jwt"];
 /// Where the states of nats-server's parser begin for the letters of each verb (`parser.go`).
 const STATES: [(&[u8], usize); 8] = [
     (b"+OK", 1),
@@ -82,6 +84,16 @@ pub(crate) fn credentials(connect: &Connect) -> String {
         format!(" - Token \"{REDACTED}\"")
     } else {
         String::new()
+    }
+}
+
+/// Names the user of a connection, such as `User "a"`.
+pub(crate) fn user(facts: &Facts) -> String {
+    let name = facts.user.as_deref().unwrap_or("N/A");
+    match credentials(&facts.connect).strip_prefix(" - ") {
+        _ if facts.admission.is_some() => format!("JWT User {name:?}"),
+        Some(credentials) => credentials.to_owned(),
+        None => format!("User {name:?}"),
     }
 }
 

@@ -1,7 +1,9 @@
-//! Log lines in nats-server's format, for `tracing`: `[pid] date time [INF] text`; or as JSON. Writes to standard error or a file.
+//! Log lines in nats-server's format, for `tracing`: `[pid] date time [INF] text`; or as JSON. Writes to standard error, a file
+//! or syslog.
 
 pub(crate) mod client;
 mod file;
+mod syslog;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,6 +17,7 @@ use arc_swap::ArcSwap;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use natterjack_config::options::Logging;
+use natterjack_config::presentation::{Presentation, SyslogAddress};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
@@ -22,7 +25,9 @@ use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 
+use crate::configuration::file_error;
 use file::{LogFile, Rotated, Rotation};
+use syslog::Syslog;
 
 /// Target of lines after which the server ends.
 pub(crate) const FATAL: &str = "natterjack_server::fatal";
@@ -37,11 +42,41 @@ const LEVELS: [(&str, &str); 6] = [
     ("TRC", "trace"),
 ];
 
-/// Where lines go.
+/// Where the configuration sends lines.
+#[derive(Debug, Clone, PartialEq)]
+enum Destination {
+    Stderr,
+    File(String),
+    Syslog(SyslogAddress),
+}
+
+impl Destination {
+    fn of(settings: &Logging, presentation: &Presentation) -> Result<Self, String> {
+        Ok(match &settings.file {
+            Some(path) => Self::File(path.clone()),
+            None => presentation.syslog_address()?.map_or(Self::Stderr, Self::Syslog),
+        })
+    }
+
+    fn open(&self) -> Result<Sink, String> {
+        match self {
+            Self::Stderr => Ok(Sink::Stderr),
+            Self::File(path) => LogFile::open(Path::new(path))
+                .map(Sink::File)
+                .map_err(|error| format!("error opening log file: open {path}: {}", file_error(&error))),
+            Self::Syslog(address) => Syslog::open(address)
+                .map(Sink::Syslog)
+                .map_err(|error| format!("error connecting to syslog: {}", file_error(&error))),
+        }
+    }
+}
+
+/// An open [`Destination`].
 #[derive(Debug)]
 enum Sink {
     Stderr,
     File(LogFile),
+    Syslog(Syslog),
 }
 
 /// The lines of the process, for what changes them while it runs.
@@ -78,23 +113,34 @@ pub(crate) fn is_news(text: &str) -> bool {
     true
 }
 
-/// Logs as `settings` ask for from now on, as JSON if `is_json`.
+/// Logs as `settings` and `presentation` ask for from now on. Blocks while it connects to syslog.
 ///
 /// # Errors
-/// When the log file cannot be opened; then nothing is changed.
-pub(crate) fn configure(settings: &Logging, is_json: bool) -> io::Result<()> {
+/// When the destination cannot be opened; then nothing is changed.
+pub(crate) fn configure(settings: &Logging, presentation: &Presentation) -> Result<(), String> {
     let Some(lines) = INSTALLED.get() else {
         return Ok(());
     };
-    if lines.settings.load().file != settings.file {
-        let sink = Lines::sink(settings)?;
+    let destination = Destination::of(settings, presentation)?;
+    if **lines.destination.load() != destination {
+        let sink = destination.open()?;
         *lines.sink.lock() = sink;
+        lines.destination.store(Arc::new(destination));
     }
     lines.settings.store(Arc::new(settings.clone()));
-    lines.is_json.store(is_json, Ordering::Relaxed);
+    lines.is_json.store(presentation.json_log, Ordering::Relaxed);
     TRACES.store(settings.trace, Ordering::Relaxed);
     tracing::callsite::rebuild_interest_cache();
     Ok(())
+}
+
+/// Gives syslog a moment to take the last lines before the process ends.
+pub(crate) fn flush() {
+    if let Some(lines) = INSTALLED.get()
+        && let Sink::Syslog(syslog) = &*lines.sink.lock()
+    {
+        syslog.flush();
+    }
 }
 
 /// Opens the log file again, which `logrotate` may have moved away, and logs that in it.
@@ -103,7 +149,7 @@ pub(crate) fn reopen() {
     // Whoever holds the lock must not log: the line would wait for it.
     let path = match &*lines.sink.lock() {
         Sink::File(file) => Some(file.path().to_owned()),
-        Sink::Stderr => None,
+        Sink::Stderr | Sink::Syslog(_) => None,
     };
     let Some(path) = path else {
         return tracing::info!("File log re-open ignored, not a file logger");
@@ -123,26 +169,23 @@ pub(crate) struct Lines {
     pid: u32,
     settings: ArcSwap<Logging>,
     is_json: AtomicBool,
+    destination: ArcSwap<Destination>,
     sink: Mutex<Sink>,
 }
 
 impl Lines {
-    /// Lines as `settings` ask for, as JSON if `is_json`.
+    /// Lines as `settings` and `presentation` ask for.
     ///
     /// # Errors
-    /// When the log file cannot be opened.
-    pub(crate) fn new(settings: &Logging, is_json: bool) -> io::Result<Self> {
+    /// When the destination cannot be opened.
+    pub(crate) fn new(settings: &Logging, presentation: &Presentation) -> Result<Self, String> {
+        let destination = Destination::of(settings, presentation)?;
         Ok(Self {
             pid: std::process::id(),
             settings: ArcSwap::from_pointee(settings.clone()),
-            is_json: AtomicBool::new(is_json),
-            sink: Mutex::new(Self::sink(settings)?),
-        })
-    }
-
-    fn sink(settings: &Logging) -> io::Result<Sink> {
-        settings.file.as_ref().map_or(Ok(Sink::Stderr), |path| {
-            Ok(Sink::File(LogFile::open(Path::new(path))?))
+            is_json: AtomicBool::new(presentation.json_log),
+            sink: Mutex::new(destination.open()?),
+            destination: ArcSwap::from_pointee(destination),
         })
     }
 
@@ -195,9 +238,15 @@ impl Lines {
         format!("{}\n", Value::Object(line))
     }
 
-    fn write(&self, line: &str) {
+    fn write(&self, label: &str, text: &str) {
+        let line = &self.line(label, text);
         let mut sink = self.sink.lock();
         match &mut *sink {
+            Sink::Syslog(syslog) if self.is_json.load(Ordering::Relaxed) => {
+                syslog.send(label, line.trim_end())
+            }
+            // A record has the time, process and level already.
+            Sink::Syslog(syslog) => syslog.send(label, text),
             Sink::Stderr => {
                 let _nobody_to_tell = io::stderr().lock().write_all(line.as_bytes());
             }
@@ -282,7 +331,7 @@ impl<S: Subscriber> Layer<S> for Installed {
         let Some(lines) = INSTALLED.get() else { return };
         let mut text = Text(String::new());
         event.record(&mut text);
-        lines.write(&lines.line(label(event.metadata()), &text.0));
+        lines.write(label(event.metadata()), &text.0);
     }
 }
 
@@ -296,7 +345,7 @@ mod tests {
             time_utc: true,
             ..Logging::default()
         };
-        let lines = Lines::new(&settings, false).unwrap();
+        let lines = Lines::new(&settings, &Presentation::default()).unwrap();
         let line = lines.line("INF", "Server is ready");
         let parts: Vec<&str> = line.split(' ').collect();
         assert_eq!(parts[0], format!("[{}]", std::process::id()));
@@ -310,7 +359,9 @@ mod tests {
             time_utc: true,
             ..Logging::default()
         };
-        let lines = Lines::new(&settings, true).unwrap();
+        let mut presentation = Presentation::default();
+        presentation.json_log = true;
+        let lines = Lines::new(&settings, &presentation).unwrap();
         let line = lines.line("WRN", "a \"quoted\"\nword");
         assert_eq!(line.lines().count(), 1, "{line}");
         let line: Value = serde_json::from_str(&line).unwrap();

@@ -31,11 +31,10 @@ pub(crate) fn max_payload(of_server: usize, account: &Account, token: Option<&Ad
     of_account.into_iter().chain(of_token).fold(of_server, usize::min)
 }
 
-/// Most subscriptions of one connection. The account's limit replaces the server's, where 0 is unlimited; the token can
-/// only lower it.
+/// Most subscriptions of one connection. The lowest limit counts; for the server's, 0 is unlimited.
 pub(crate) fn max_subscriptions(of_server: u64, account: &Account, token: Option<&Admission>) -> Option<u64> {
     let of_server = Some(of_server).filter(|most| *most > 0);
     let of_account = account.limits.lock().max_subscriptions;
     let of_token = token.and_then(|token| token.max_subscriptions);
-    of_account.or(of_server).into_iter().chain(of_token).min()
+    [of_server, of_account, of_token].into_iter().flatten().min()
 }

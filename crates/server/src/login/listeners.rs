@@ -111,11 +111,6 @@ impl Listeners {
             client,
         }
     }
-
-    /// Whether `leafnodes { authorization }` has users.
-    pub(crate) const fn has_leaf_users(&self) -> bool {
-        self.leaf_proxies.is_some()
-    }
 }
 
 /// The connection types on which the certificate names the user: those of clients, and those of leaf nodes. MQTT and leaf

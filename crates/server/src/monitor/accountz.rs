@@ -1,6 +1,7 @@
 //! `/accountz` and `/accstatz`: accounts, what they use, and their traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use natterjack_auth::account::{Export, Kind};
@@ -10,7 +11,7 @@ use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::{Refusal, bad, extend, subsz, with_id};
-use crate::account::{Account, Traffic};
+use crate::account::{Account, GLOBAL_ACCOUNT, Traffic};
 use crate::server::Server;
 use crate::{clock, system};
 
@@ -23,18 +24,38 @@ const IMPORTS: [(&str, bool); 4] = [
     ("$SYS.REQ.ACCOUNT.PING.STATZ", false),
 ];
 
+/// The accounts by name, without those that a reload removed or that only other servers have.
+fn listed(server: &Server) -> Vec<Arc<Account>> {
+    let live = server.live.load();
+    let configured = live.options.accounts.iter().map(|account| account.name.as_str());
+    let known: HashSet<&str> = configured
+        .chain([GLOBAL_ACCOUNT, server.system_account()])
+        .collect();
+    let mut accounts = server.accounts.all();
+    accounts.retain(|account| known.contains(&*account.name) || is_used(account));
+    accounts.sort_by(|a, b| a.name.cmp(&b.name));
+    accounts
+}
+
+/// Whether clients or leaf nodes of `account` are connected here.
+pub(crate) fn is_used(account: &Account) -> bool {
+    account.clients.load(Relaxed) > 0 || !account.leafs.all().is_empty()
+}
+
 /// The page.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let system = server.system_account();
-    let rest = match query.text("acc") {
-        Some(wanted) => json!({"system_account": system, "account_detail": detail(server, wanted)?}),
-        None => {
-            let mut names: Vec<String> = server.accounts.all().iter().map(|a| a.name.to_string()).collect();
-            names.sort();
-            json!({"system_account": system, "accounts": names})
-        }
+    let mut rest = Map::new();
+    if !server.options.no_system_account {
+        rest.insert("system_account".into(), server.system_account().into());
+    }
+    match query.text("acc") {
+        Some(wanted) => rest.insert("account_detail".into(), detail(server, wanted)?),
+        None => rest.insert(
+            "accounts".into(),
+            listed(server).iter().map(|a| &*a.name).collect(),
+        ),
     };
-    Ok(with_id(server, rest))
+    Ok(with_id(server, rest.into()))
 }
 
 /// All about one account.
@@ -104,7 +125,7 @@ pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, Refusal> {
     if let Some(tenant) = tenant {
         put_claims(&mut detail, tenant);
     }
-    let stats = account.sublist.read().stats();
+    let stats = subsz::stats(&account);
     detail.insert("sublist_stats".into(), subsz::figures(&stats));
     Ok(detail.into())
 }
@@ -176,16 +197,20 @@ fn imports_of(account: &Account) -> Vec<Value> {
         });
         let services = services.iter().map(|service| {
             let import = &service.import;
-            json!({
-                "subject": import.subject,
-                "account": import.account,
-                "to": import.local,
-                "local_subject": import.local,
-                "type": "service",
-                "invalid": false,
-                "share": import.share,
-                "tracking": false,
-            })
+            let mut shown = json!({
+            "subject": import.subject,
+            "account": import.account,
+            "to": import.local,
+                            "local_subject": import.local,
+                            "type": "service",
+                            "invalid": false,
+                            "share": import.share,
+            "tracking": false,
+            });
+            if let Some(latency) = &import.latency {
+                shown["latency"] = json!({"sampling": latency.sampling, "results": latency.subject});
+            }
+            shown
         });
         streams.chain(services).collect()
     })
@@ -210,15 +235,33 @@ fn system_imports(server: &Server, account: &str) -> Vec<Value> {
     list.collect()
 }
 
-fn traffic(traffic: &Traffic, leafs: &Traffic, gateways: Option<&Traffic>) -> Value {
-    let clients = traffic.get();
+/// Messages and bytes that the server sent and received, over clients and other servers together.
+pub(crate) fn server_traffic(server: &Server) -> [(u64, u64); 2] {
+    let mut totals = [server.counters.sent.get(), server.counters.received.get()];
+    for account in server.accounts.all() {
+        let gateways = account.gateways.get().map(|g| [&g.sent, &g.received]);
+        let links = [
+            [&account.to_routes, &account.from_routes],
+            [&account.leafs.sent, &account.leafs.received],
+        ];
+        for both in links.into_iter().chain(gateways) {
+            for (total, (msgs, bytes)) in totals.iter_mut().zip(both.map(Traffic::get)) {
+                *total = (total.0 + msgs, total.1 + bytes);
+            }
+        }
+    }
+    totals
+}
+
+fn traffic(traffic: &Traffic, routes: &Traffic, leafs: &Traffic, gateways: Option<&Traffic>) -> Value {
+    let (clients, routes) = (traffic.get(), routes.get());
     let (leafs, gateways) = (leafs.get(), gateways.map(Traffic::get).unwrap_or_default());
     let shown = |(msgs, bytes): (u64, u64)| json!({"msgs": msgs, "bytes": bytes});
     json!({
-        "msgs": clients.0 + leafs.0 + gateways.0,
-        "bytes": clients.1 + leafs.1 + gateways.1,
+        "msgs": clients.0 + routes.0 + leafs.0 + gateways.0,
+        "bytes": clients.1 + routes.1 + leafs.1 + gateways.1,
         "gateways": shown(gateways),
-        "routes": shown((0, 0)),
+        "routes": shown(routes),
         "leafs": shown(leafs),
     })
 }
@@ -236,8 +279,8 @@ pub(crate) fn stat(account: &Account) -> Map<String, Value> {
         "leafnodes": leafs,
         "total_conns": clients.saturating_add(leafs),
         "num_subscriptions": account.subscriptions(),
-        "sent": traffic(&account.sent, &account.leafs.sent, gateways.map(|g| &g.sent)),
-        "received": traffic(&account.received, &account.leafs.received, gateways.map(|g| &g.received)),
+        "sent": traffic(&account.sent, &account.to_routes, &account.leafs.sent, gateways.map(|g| &g.sent)),
+        "received": traffic(&account.received, &account.from_routes, &account.leafs.received, gateways.map(|g| &g.received)),
         "slow_consumers": account.slow_consumers.load(Relaxed),
     });
     extend(&mut stat, facts);
@@ -246,10 +289,9 @@ pub(crate) fn stat(account: &Account) -> Map<String, Value> {
 
 /// The traffic of accounts: of `wanted`, or of all; accounts without connections only when `unused`.
 pub(crate) fn stats_of(server: &Server, wanted: &[String], unused: bool) -> Value {
-    let mut accounts = server.accounts.all();
+    let mut accounts = listed(server);
     accounts.retain(|a| wanted.is_empty() || wanted.iter().any(|w| **w == *a.name));
-    accounts.retain(|a| unused || a.clients.load(Relaxed) > 0);
-    accounts.sort_by(|a, b| a.name.cmp(&b.name));
+    accounts.retain(|a| unused || is_used(a));
     let stats: Vec<Value> = accounts.iter().map(|a| stat(a).into()).collect();
     with_id(server, json!({"account_statz": stats}))
 }

@@ -1,5 +1,6 @@
 //! `/connz`: connections, open and ended.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,14 +13,16 @@ use super::subsz::entry as subscription;
 use super::varz::span;
 use super::{Refusal, bad, extend, with_id};
 use crate::account::GLOBAL_ACCOUNT;
+use crate::account::uncounted::is_counted;
 use crate::clock;
 use crate::conn::{Conn, Kind};
-use crate::router::sub::Sub;
+use crate::router::sub::{Sub, Target};
 use crate::server::Server;
+use crate::system::shown_user;
 
-/// Stands for an unknown number in `state`: no connection has this state.
-pub(crate) const NO_STATE: &str = "none";
-/// Name of an option that paths have not.
+/// Option of requests for an unknown number in `state`: no connection has this state.
+pub(crate) const NO_STATE: &str = "no-state";
+/// Option of requests that paths have not.
 pub(crate) const FILTER_SUBJECT: &str = "filter-subject";
 /// Connections of a page.
 const LIMIT: i64 = 1024;
@@ -38,15 +41,47 @@ struct Show {
     detail: bool,
 }
 
+/// The open connections to leaf nodes and hubs, with their subscriptions if `query` needs them.
+fn leaf_nodes(server: &Server, query: &Query) -> Vec<Listed> {
+    let mut subs: HashMap<u64, Vec<Arc<Sub>>> = HashMap::new();
+    if query.text("subs").is_some() || query.text(FILTER_SUBJECT).is_some() {
+        for account in server.accounts.all().iter().filter(|account| account.leafs.any()) {
+            account.sublist.read().all(&mut |sub| {
+                if let Target::Leaf(remote) = &sub.0.target
+                    && is_counted(&sub.0)
+                {
+                    subs.entry(remote.leaf.conn.id)
+                        .or_default()
+                        .push(Arc::clone(&sub.0));
+                }
+            });
+        }
+    }
+    let links = server
+        .leafnodes
+        .get()
+        .map_or_else(Vec::new, |leafs| leafs.links());
+    let listed = links.iter().map(|leaf| Listed {
+        conn: Arc::clone(&leaf.conn),
+        subscriptions: usize::try_from(leaf.subscriptions.load(Relaxed)).unwrap_or(0),
+        subs: subs.remove(&leaf.conn.id).unwrap_or_default(),
+    });
+    listed.collect()
+}
+
 /// The connections asked for, and how many there are in that state and account.
 fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusal> {
-    let state = query.text("state").unwrap_or("open");
+    let state = &*query.text("state").unwrap_or("open").to_lowercase();
     let (open, ended) = match state {
+        _ if query.text(NO_STATE).is_some() => (false, false),
         "open" => (true, false),
         "closed" => (false, true),
         "any" | "all" => (true, true),
-        NO_STATE => (false, false),
-        other => return Err(bad(format!("Error decoding state for {other}"))),
+
+        _ => {
+            let given = query.text("state").unwrap_or_default();
+            return Err(bad(format!("Error decoding state for {given}")));
+        }
     };
     let mut found = Vec::new();
     if open {
@@ -59,6 +94,9 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
             }
         }));
     }
+    if open {
+        found.extend(leaf_nodes(server, query));
+    }
     if ended {
         server.each_ended(|e| {
             found.push(Listed {
@@ -69,22 +107,14 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
         });
     }
     if let Some(account) = query.text("acc") {
-        // Leaf nodes are listed with the clients of their account only.
-        let leafs = server.accounts.get(account).map(|account| account.leafs.all());
-        let leafs = leafs.filter(|_| open).into_iter().flatten();
-        found.extend(leafs.map(|leaf| Listed {
-            conn: Arc::clone(&leaf.conn),
-            subscriptions: usize::try_from(leaf.subscriptions.load(Relaxed)).unwrap_or(0),
-            subs: Vec::new(),
-        }));
         found.retain(|l| &*l.conn.facts.lock().account.name == account);
     }
     let total = found.len();
-    let cid = query.number("cid", 0)?;
+    let cid = query.unsigned("cid")?;
     if cid > 0 {
-        found.retain(|l| i64::try_from(l.conn.id) == Ok(cid));
+        found.retain(|l| l.conn.id == cid);
     }
-    if let Some(filter) = query.text(FILTER_SUBJECT) {
+    if let Some(filter) = query.text(FILTER_SUBJECT).filter(|filter| *filter != ">") {
         if query.text("acc").is_none() {
             return Err(bad(
                 "filter by subject only valid with account filtering".to_owned()
@@ -99,7 +129,7 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
         found.retain(|l| l.conn.mqtt_id.get().is_some_and(|own| own == id));
     }
     if let Some(user) = query.text("user") {
-        found.retain(|l| l.conn.facts.lock().user.as_deref() == Some(user));
+        found.retain(|l| shown_user(&l.conn.facts.lock()).as_deref() == Some(user));
     }
     sort(&mut found, query.text("sort").unwrap_or("cid"), state)?;
     Ok((found, total))
@@ -107,28 +137,34 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
 
 fn sort(found: &mut [Listed], by: &str, state: &str) -> Result<(), Refusal> {
     let only = |wanted: bool, text: &str| if wanted { Ok(()) } else { Err(bad(text.to_owned())) };
+    // Keys are read once: counters change meanwhile, and a sort may panic on an inconsistent order.
     match by {
         "cid" | "start" => found.sort_by_key(|l| l.conn.id),
-        "subs" => found.sort_by_key(|l| std::cmp::Reverse(l.subscriptions)),
-        "pending" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.outbound.pending())),
-        "msgs_to" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.outbound.counts().0)),
-        "bytes_to" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.outbound.counts().1)),
-        "msgs_from" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.received_messages.load(Relaxed))),
-        "bytes_from" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.received_bytes.load(Relaxed))),
-        "last" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.last_activity_ns.load(Relaxed))),
-        "idle" => found.sort_by_key(|l| l.conn.last_activity_ns.load(Relaxed)),
-        "rtt" => found.sort_by_key(|l| std::cmp::Reverse(l.conn.round_trip_ns.load(Relaxed))),
+        "subs" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.subscriptions)),
+        "pending" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.outbound.pending())),
+        "msgs_to" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.outbound.counts().0)),
+        "bytes_to" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.outbound.counts().1)),
+        "msgs_from" => {
+            found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.received_messages.load(Relaxed)))
+        }
+        "bytes_from" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.received_bytes.load(Relaxed))),
+        "last" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.last_activity_ns.load(Relaxed))),
+        "idle" => found.sort_by_cached_key(|l| l.conn.last_activity_ns.load(Relaxed)),
+        "rtt" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.round_trip_ns.load(Relaxed))),
         "uptime" => {
-            only(state == "open", "sort by uptime only valid on open connections")?;
-            found.sort_by_key(|l| l.conn.id);
+            let now = clock::wall();
+            found.sort_by_cached_key(|l| l.conn.facts.lock().stopped.unwrap_or(now).0 - l.conn.started.0);
         }
         "stop" => {
-            only(state != "open", "sort by stop only valid on closed connections")?;
-            found.sort_by_key(|l| std::cmp::Reverse(l.conn.facts.lock().stopped));
+            only(state == "closed", "sort by stop only valid on closed connections")?;
+            found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.facts.lock().stopped));
         }
         "reason" => {
-            only(state != "open", "sort by reason only valid on closed connections")?;
-            found.sort_by_key(|l| l.conn.facts.lock().reason.map(crate::conn::CloseReason::text));
+            only(
+                state == "closed",
+                "sort by reason only valid on closed connections",
+            )?;
+            found.sort_by_cached_key(|l| l.conn.facts.lock().reason.map(crate::conn::CloseReason::text));
         }
         other => return Err(bad(format!("invalid sorting option: {other}"))),
     }
@@ -151,8 +187,8 @@ fn put_identity(entry: &mut Map<String, Value>, listed: &Listed, show: Show) {
     // nats-server does not name the global account.
     let is_named = *facts.account.name != *GLOBAL_ACCOUNT;
     if show.auth {
-        if let Some(user) = &facts.user {
-            entry.insert("authorized_user".into(), user.clone().into());
+        if let Some(user) = shown_user(&facts) {
+            entry.insert("authorized_user".into(), user.into());
         }
         if is_named {
             entry.insert("account".into(), facts.account.name.to_string().into());
@@ -279,7 +315,7 @@ fn part(query: &Query) -> Result<(i64, i64), Refusal> {
     let offset = query.number("offset", 0)?.max(0);
     let limit = query.number("limit", LIMIT)?;
     // There is one of each number.
-    let one = query.number("cid", 0)? > 0;
+    let one = query.unsigned("cid")? > 0;
     let limit = if one {
         1
     } else if limit <= 0 {
@@ -306,7 +342,9 @@ pub(crate) fn of_nobody(query: &Query) -> Result<Value, Refusal> {
 
 /// The page.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
-    let detail = query.text("subs") == Some("detail");
+    let detail = query
+        .text("subs")
+        .is_some_and(|subs| subs.eq_ignore_ascii_case("detail"));
     let show = Show {
         auth: query.switch("auth")?,
         subs: !detail && query.switch("subs")?,
@@ -314,6 +352,12 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     };
     let (offset, limit) = part(query)?;
     let (found, total) = select(server, query)?;
+    if query
+        .text("acc")
+        .is_some_and(|name| server.accounts.get(name).is_none())
+    {
+        return of_nobody(query);
+    }
     let count = |n: i64| usize::try_from(n).unwrap_or(0);
     let shown: Vec<Value> = found
         .iter()

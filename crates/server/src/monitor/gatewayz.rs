@@ -45,7 +45,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let detail = query.text("subs") == Some("detail");
     let subs = !detail && query.switch("subs")?;
     let show = Show {
-        accounts: query.switch("accs")? || query.switch("accounts")? || subs || detail,
+        accounts: query.switch("accs")? || query.switch("accounts")?,
         account: query.text("acc_name").or_else(|| query.text("account_name")),
         subs,
         detail,
@@ -131,10 +131,7 @@ fn wants(account: &Account, gateway: &Arc<Gateway>, show: &Show<'_>) -> Value {
     });
     let mut shown = mode(account, is_optimistic);
     let of_queues = subs.iter().filter(|sub| sub.queue.is_some()).count();
-    for (key, count) in [
-        ("num_subs", subs.len() - of_queues),
-        ("num_queue_subs", of_queues),
-    ] {
+    for (key, count) in [("num_subs", subs.len()), ("num_queue_subs", of_queues)] {
         if count > 0 {
             shown.insert(key.into(), count.into());
         }
@@ -192,7 +189,13 @@ pub(super) fn settings(server: &Server) -> Value {
 
 fn remotes(gateways: &Gateways) -> Value {
     let remotes = gateways.options.remotes.iter().map(|remote| {
-        let urls: Vec<_> = remote.urls.iter().map(|url| url.address()).collect();
+        // A list that is the same everywhere names this cluster too.
+        let urls = if remote.name == gateways.name() {
+            remote.urls.clone()
+        } else {
+            gateways.servers(&remote.name)
+        };
+        let urls: Vec<_> = urls.iter().map(|url| url.address()).collect();
         let mut shown = json!({"name": remote.name});
         if let Some(tls) = &remote.tls {
             shown["tls_timeout"] = seconds(tls.timeout_ns());

@@ -1,7 +1,9 @@
 //! `/jsz`: JetStream.
 
+use std::sync::Arc;
+
 use natterjack_jsapi::GoTime;
-use natterjack_jsapi::account::ApiStats;
+use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::cluster::InGroup;
 use natterjack_raft::member::server_key;
 use serde_json::{Map, Value, json};
@@ -38,7 +40,11 @@ struct Listed<'a> {
 /// Adds the consumers of `stream`, which is `listed` in a cluster.
 async fn consumers(stream: &Stream, listed: Option<Listed<'_>>, show: Show, detail: &mut Value) {
     let (mut shown, mut raft_groups) = (Vec::new(), Vec::new());
-    for (seen, since) in stream.seen_consumers_since().await {
+    for (mut seen, since) in stream.seen_consumers_since().await {
+        // Tools add up the backlog of all servers, so only the one that serves the consumer reports it.
+        if listed.is_some() && since.is_none() {
+            seen.info.num_pending = 0;
+        }
         let mut one = embed(&seen.info);
         if let Some(Listed { list, group }) = listed {
             let mut of = list.of_seen(group, &seen);
@@ -106,11 +112,19 @@ async fn stream(server: &Server, stream: &Stream, show: Show) -> Value {
     detail
 }
 
+/// The usage of `accounts`. In a cluster it is that of all servers, to which their limits apply.
+async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
+    let jetstream = server.jetstream();
+    match jetstream.as_ref().and_then(|jetstream| jetstream.group()) {
+        Some(group) => group.account_infos(accounts).await,
+        None => accounts.iter().map(|account| account.info()).collect(),
+    }
+}
+
 /// One account.
-async fn account(server: &Server, account: &JsAccount, show: Show) -> Value {
-    let info = account.info();
+async fn account(server: &Server, account: &JsAccount, info: AccountInfo, show: Show) -> Value {
     let mut detail = json!({
-        "name": &*account.account.name,
+        "name": account.account.tag(),
         "id": &*account.account.name,
         "memory": info.memory,
         "storage": info.storage,
@@ -300,8 +314,8 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
         enabled.clear();
     }
     let mut details = Vec::new();
-    for one in &enabled {
-        details.push(account(server, one, show).await);
+    for (one, info) in enabled.iter().zip(usage(server, &enabled).await) {
+        details.push(account(server, one, info, show).await);
     }
     if !details.is_empty() {
         page.insert("account_details".into(), details.into());

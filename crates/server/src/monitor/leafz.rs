@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::query::Query;
 use super::varz::{expiry, seconds};
 use super::{Refusal, extend, with_id};
+use crate::account::uncounted::is_counted;
 use crate::leaf::LeafNodes;
 use crate::leaf::link::Leaf;
 use crate::router::sub::Target;
@@ -37,6 +38,7 @@ fn interest(leaf: &Arc<Leaf>) -> Vec<String> {
     leaf.account.sublist.read().all(&mut |sub| {
         if let Target::Leaf(remote) = &sub.0.target
             && Arc::ptr_eq(&remote.leaf, leaf)
+            && is_counted(&sub.0)
         {
             subjects.push(String::from_utf8_lossy(&sub.0.subject).into_owned());
         }
@@ -115,7 +117,6 @@ pub(super) fn settings(server: &Server) -> Value {
     let Some(leafs) = server.leafnodes.get() else {
         return shown.into();
     };
-    let options = &leafs.options;
     if leafs.listening.get().is_some() {
         extend(&mut shown, listening(leafs));
     }
@@ -123,9 +124,6 @@ pub(super) fn settings(server: &Server) -> Value {
     if !remotes.is_empty() {
         let remotes: Vec<Value> = remotes.iter().map(remote).collect();
         shown.insert("remotes".into(), remotes.into());
-    }
-    if options.isolate {
-        shown.insert("isolate_leafnode_interest".into(), true.into());
     }
     shown.into()
 }

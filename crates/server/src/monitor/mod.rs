@@ -11,6 +11,7 @@ pub(crate) mod healthz;
 mod index;
 pub(crate) mod jsz;
 mod leafz;
+pub(crate) mod link_counters;
 mod metrics;
 mod peek;
 pub(crate) mod query;
@@ -39,7 +40,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-pub(crate) use cmdline::cmdline;
+use cmdline::cmdline;
 
 use crate::listen::{self, Incoming, Listener};
 use crate::server::Server;
@@ -48,6 +49,23 @@ use query::Query;
 
 /// How long a connection may take to ask for its first page, as in nats-server.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+/// The pages in `http_req_stats` of `/varz`.
+const COUNTED: [&str; 13] = [
+    "/",
+    "/varz",
+    "/connz",
+    "/subsz",
+    "/routez",
+    "/gatewayz",
+    "/leafz",
+    "/accountz",
+    "/accstatz",
+    "/jsz",
+    "/healthz",
+    "/slowz",
+    "/debug/vars",
+];
 
 /// A page by its form.
 enum Page {
@@ -170,17 +188,22 @@ async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin,
     }
 }
 
-/// The requested path, without the prefix of all pages.
+/// The requested path, without the prefix of all pages. A path outside the prefix names no page.
 fn path<'a, B>(server: &Server, request: &'a Request<B>) -> &'a str {
-    let base = server.options.http_base_path.trim_end_matches('/');
+    let base = server.options.http_base_path.trim_matches('/');
     let path = request.uri().path();
-    path.strip_prefix(base).unwrap_or(path)
+    if base.is_empty() {
+        return path;
+    }
+    let rest = path.strip_prefix('/').and_then(|path| path.strip_prefix(base));
+    rest.unwrap_or("/..")
 }
 
 async fn answer(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) -> Page {
     let path = path(server, request);
-    if path.ends_with('z') || path == "/" || path == "/debug/vars" {
-        *server.http_requests.lock().entry(path.to_owned()).or_default() += 1;
+    let counted = if path == "/subscriptionsz" { "/subsz" } else { path };
+    if COUNTED.contains(&counted) {
+        *server.http_requests.lock().entry(counted.to_owned()).or_default() += 1;
     }
     let query = Query::parse(request.uri().query().unwrap_or_default());
     if let (Some(jetstream), "/varz" | "/metrics") = (server.jetstream(), path) {
@@ -201,12 +224,12 @@ async fn answer(server: &Arc<Server>, request: &Request<hyper::body::Incoming>) 
         "/ipqueuesz" => queues::page(server, &query).map(Page::Json),
         "/raftz" => Ok(match raftz::page(server, &query) {
             (StatusCode::OK, page) => Page::Json(page),
-            (status, page) => Page::Compact(status, page),
+            (status, _) => Page::Text(status, "No Raft nodes registered".into()),
         }),
         // The console's links are relative, so it works under one path only.
         "/ui/" if server.live.load().presentation.console => Ok(Page::Moved("../ui")),
-        "/stacksz" => Ok(Page::Text(StatusCode::OK, "no stacks: see /varz\n".into())),
-        "/debug/vars" => Ok(Page::Json(json!({"cmdline": cmdline()}))),
+        "/stacksz" => Ok(Page::Json(json!({"error": "no stacks: see /varz"}))),
+        "/debug/vars" => Ok(Page::Json(varz::expvars())),
         _ => match (facts(server, path, &query), console::file(server, path)) {
             (Some(page), _) => page.map(Page::Json),
             (None, Some(file)) => Ok(Page::Console(file)),

@@ -1,5 +1,8 @@
 //! Options behind the question mark of a path, with Go's texts about wrong ones.
 
+use std::num::{IntErrorKind, ParseIntError};
+use std::str::FromStr;
+
 use super::{Refusal, bad};
 
 /// Options by name; the first of a name counts.
@@ -60,12 +63,32 @@ impl Query {
     /// # Errors
     /// When it is none.
     pub(crate) fn number(&self, name: &str, default: i64) -> Result<i64, Refusal> {
+        self.integer(name, default, "int", "Atoi")
+    }
+
+    /// A number without a sign, or 0.
+    pub(crate) fn unsigned(&self, name: &str) -> Result<u64, Refusal> {
+        self.integer(name, 0, "uint64", "ParseUint")
+    }
+
+    /// Parses an integer; errors name Go's type and function.
+    fn integer<T: FromStr<Err = ParseIntError>>(
+        &self,
+        name: &str,
+        default: T,
+        kind: &str,
+        function: &str,
+    ) -> Result<T, Refusal> {
         let Some(text) = self.text(name) else {
             return Ok(default);
         };
-        text.parse().map_err(|_| {
+        text.parse().map_err(|error: ParseIntError| {
+            let why = match error.kind() {
+                IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
+                _ => "invalid syntax",
+            };
             bad(format!(
-                "Error decoding int for '{name}': strconv.Atoi: parsing {text:?}: invalid syntax"
+                "Error decoding {kind} for '{name}': strconv.{function}: parsing {text:?}: {why}"
             ))
         })
     }

@@ -4,24 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use natterjack_jsapi::GoTime;
+use natterjack_proto::route::SubjectPermission;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::varz::{expiry, seconds, span};
 use super::{Refusal, extend, subsz};
+use crate::account::uncounted::is_counted;
 use crate::clock;
 use crate::route::link::Route;
 use crate::route::members::Slot;
 use crate::router::sub::{Sub, Target};
 use crate::server::Server;
+use crate::server_link::announced;
 
 /// The page.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let now = clock::wall();
-    let mut routes = server
-        .cluster
-        .get()
-        .map_or_else(Vec::new, |cluster| cluster.routes());
+    let cluster = server.cluster.get();
+    let mut routes = cluster.map_or_else(Vec::new, |cluster| cluster.routes());
     routes.sort_unstable_by_key(|route| route.conn.id);
     let detail = query.text("subs") == Some("detail");
     let with_subs = detail || query.switch("subs")?;
@@ -33,12 +34,16 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let listed: Vec<Value> = routes
         .iter()
         .map(|route| {
-            line(
+            let mut line = line(
                 route,
                 now,
                 key,
                 with_subs.then(|| interest(server, route, detail)),
-            )
+            );
+            if let Some(info) = cluster.and_then(|cluster| cluster.info_of(&route.remote_id)) {
+                add_permissions(&mut line, info.import, info.export);
+            }
+            line
         })
         .collect();
     let mut page = Map::new();
@@ -46,7 +51,19 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     page.insert("server_name".into(), server.name.clone().into());
     page.insert("now".into(), now.to_string().into());
     extend(&mut page, json!({"num_routes": listed.len(), "routes": listed}));
-    Ok(page.into())
+    let mut page = Value::from(page);
+    if let Some(options) = cluster.map(|cluster| cluster.current()) {
+        add_permissions(&mut page, announced(&options.import), announced(&options.export));
+    }
+    Ok(page)
+}
+
+fn add_permissions(to: &mut Value, import: Option<SubjectPermission>, export: Option<SubjectPermission>) {
+    for (key, rules) in [("import", import), ("export", export)] {
+        if let Some(rules) = rules {
+            to[key] = json!(rules);
+        }
+    }
 }
 
 /// A subscription of another server with its details. Its `sid` is nats-server's key for it.
@@ -64,6 +81,7 @@ fn interest(server: &Server, route: &Arc<Route>, detail: bool) -> Vec<Value> {
         account.sublist.read().all(&mut |sub| {
             if let Target::Route(remote) = &sub.0.target
                 && Arc::ptr_eq(&remote.route, route)
+                && is_counted(&sub.0)
             {
                 subjects.push(match detail {
                     true => detailed(&account.name, &sub.0, route),
@@ -105,7 +123,7 @@ fn line(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> 
     if let Slot::Account(name) = &route.slot {
         line["account"] = name.to_string().into();
     }
-    line["compression"] = route.compression.name().into();
+    line["compression"] = conn.io.s2().map_or("off", |s2| s2.level().name()).into();
     line
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::query::Query;
 use super::{Refusal, bad, extend, with_id};
+use crate::account::Account;
 use crate::router::sub::Sub;
 use crate::server::Server;
 
@@ -35,6 +36,13 @@ pub(super) fn entry(account: Option<&str>, sub: &Sub, cid: u64) -> Value {
     one.into()
 }
 
+/// The statistics of the routing table of `account`.
+pub(super) fn stats(account: &Account) -> Stats {
+    let mut stats = account.sublist.read().stats();
+    stats.num_subscriptions = account.subscriptions();
+    stats
+}
+
 /// The figures of a routing table.
 pub(super) fn figures(stats: &Stats) -> Value {
     json!({
@@ -53,7 +61,9 @@ pub(super) fn figures(stats: &Stats) -> Value {
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let (subs, test) = (query.switch("subs")?, query.text("test"));
     let offset = query.number("offset", 0)?.max(0);
-    let limit = query.number("limit", LIMIT)?;
+    let limit = Some(query.number("limit", LIMIT)?)
+        .filter(|n| *n > 0)
+        .unwrap_or(LIMIT);
     if let Some(test) = test.filter(|t| !natterjack_subject::is_valid_literal(t.as_bytes())) {
         let text = format!("invalid test subject, must be valid publish subject: {test}");
         return Err(bad(text));
@@ -63,8 +73,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let (mut hits, mut fanout, mut list) = (0.0, 0.0, Vec::new());
     let accounts = server.accounts.all();
     for account in accounts.iter().filter(|a| wanted.is_none_or(|w| &*a.name == w)) {
-        let sublist = account.sublist.read();
-        let stats = sublist.stats();
+        let stats = stats(account);
         totals.num_subscriptions += stats.num_subscriptions;
         totals.num_cache += stats.num_cache;
         totals.num_inserts += stats.num_inserts;
@@ -78,7 +87,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         if !subs {
             continue;
         }
-        sublist.all(&mut |s| {
+        account.sublist.read().all(&mut |s| {
             let sub = &s.0;
             let heard = test.is_none_or(|t| natterjack_subject::matches(t.as_bytes(), &sub.subject));
             let Some(conn) = sub.conn().filter(|_| heard) else {

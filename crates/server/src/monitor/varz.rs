@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{cpu, embed, extend, gatewayz, jsz, leafz, routez, websocket};
+use super::{accountz, cmdline, cpu, embed, extend, gatewayz, jsz, leafz, routez, websocket};
 use crate::server::Server;
 use crate::system::feature_flags;
 use crate::tls::Endpoint;
@@ -49,6 +49,11 @@ fn own_pages(statm: &str) -> Option<u64> {
     let mut fields = statm.split(' ').skip(1);
     let (resident, shared): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
     Some(resident.saturating_sub(shared))
+}
+
+/// `/debug/vars`. Of the statistics of Go's runtime only the memory taken from the system has a counterpart here.
+pub(crate) fn expvars() -> Value {
+    json!({"memstats": {"Sys": memory()}, "cmdline": cmdline()})
 }
 
 /// Processor time used so far, seconds.
@@ -219,14 +224,30 @@ fn put_settings(page: &mut Map<String, Value>, server: &Server) {
         "websocket": websocket::settings(server),
     });
     extend(page, settings);
+    if let (None, Some(gateways)) = (server.cluster.get(), server.gateways.get()) {
+        page["cluster"]["name"] = gateways.name().into();
+    }
+    if limits.max_subscriptions > 0 {
+        page.insert("max_subscriptions".into(), limits.max_subscriptions.into());
+    }
+    if limits.write_retry {
+        page.insert("write_timeout".into(), "retry".into());
+    }
+    if !options.tags.is_empty() {
+        page.insert("tags".into(), json!(options.tags));
+    }
+    if !options.metadata.is_empty() {
+        page.insert("metadata".into(), json!(options.metadata));
+    }
 }
 
 fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
     use std::sync::atomic::Ordering::Relaxed;
     let counters = &server.counters;
-    let ((in_msgs, in_bytes), (out_msgs, out_bytes)) = (counters.received.get(), counters.sent.get());
-    let (slow, stale) = (counters.slow.load(Relaxed), counters.stale.load(Relaxed));
-    let of_clients = |n: u64| json!({"clients": n, "routes": 0, "gateways": 0, "leafs": 0});
+    let [(out_msgs, out_bytes), (in_msgs, in_bytes)] = accountz::server_traffic(server);
+    let (from_clients, to_clients) = (counters.received.get(), counters.sent.get());
+    let (slow, slow_by_kind) = counters.links.slow.report(counters.slow.load(Relaxed));
+    let (stale, stale_by_kind) = counters.links.stale.report(counters.stale.load(Relaxed));
     let cluster = server.cluster.get();
     let traffic = json!({
         "connections": server.connection_count(),
@@ -236,12 +257,12 @@ fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
         "leafnodes": server.leafnodes.get().map_or(0, |leafs| leafs.links().len()),
         "in_msgs": in_msgs,
         "in_bytes": in_bytes,
-        "in_client_msgs": in_msgs,
-        "in_client_bytes": in_bytes,
+        "in_client_msgs": from_clients.0,
+        "in_client_bytes": from_clients.1,
         "out_msgs": out_msgs,
         "out_bytes": out_bytes,
-        "out_client_msgs": out_msgs,
-        "out_client_bytes": out_bytes,
+        "out_client_msgs": to_clients.0,
+        "out_client_bytes": to_clients.1,
         "slow_consumers": slow,
         "stale_connections": stale,
         "stalled_clients": counters.stalled.load(Relaxed),
@@ -251,12 +272,14 @@ fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
         "config_digest": server.live.load().options.config_digest,
         "feature_flags": feature_flags(&server.options),
         "system_account": server.system_account(),
-        "slow_consumer_stats": of_clients(slow),
-        "stale_connection_stats": of_clients(stale),
-        "disk_io_wait_stats": {"waiters": 0, "waits": 0, "wait_time": 0, "max_wait_time": 0},
+        "slow_consumer_stats": slow_by_kind,
+        "stale_connection_stats": stale_by_kind,
         "natterjack": env!("CARGO_PKG_VERSION"),
     });
     extend(page, traffic);
+    if server.options.no_system_account {
+        page.shift_remove("system_account");
+    }
 }
 
 /// Adds the operators, and the number of logins that their pinned accounts kept out.
@@ -280,6 +303,17 @@ fn put_operators(page: &mut Map<String, Value>, server: &Server) {
     }
 }
 
+fn put_connect_urls(page: &mut Map<String, Value>, server: &Server, urls: &[String]) {
+    for (key, urls) in [
+        ("connect_urls", urls),
+        ("ws_connect_urls", &server.websocket_connect_urls()),
+    ] {
+        if !urls.is_empty() {
+            page.insert(key.into(), urls.into());
+        }
+    }
+}
+
 /// The page.
 pub(super) fn page(server: &Server) -> Value {
     let info = server.info();
@@ -298,9 +332,7 @@ pub(super) fn page(server: &Server) -> Value {
     if server.live.load().requires_auth() {
         page.insert("auth_required".into(), true.into());
     }
-    if !info.connect_urls.is_empty() {
-        page.insert("connect_urls".into(), info.connect_urls.clone().into());
-    }
+    put_connect_urls(&mut page, server, &info.connect_urls);
     for (key, is_so) in [
         ("tls_required", info.tls_required),
         ("tls_verify", info.tls_verify),
@@ -339,8 +371,10 @@ pub(super) fn page(server: &Server) -> Value {
     });
     extend(&mut page, process);
     put_traffic(&mut page, server);
-    if checks_certificates(server) {
-        page.insert("ocsp_peer_cache".into(), server.ocsp.page());
+    if checks_certificates(server)
+        && let Some(cache) = server.ocsp.page()
+    {
+        page.insert("ocsp_peer_cache".into(), cache);
     }
     let proxies = &live.logins.proxies.trusted;
     if !proxies.is_empty() {

@@ -13,6 +13,7 @@ use super::domain;
 use super::hub::reply_subject;
 use super::inbox::{Item, KeptMessage};
 use crate::clock;
+use crate::router::lane::Lane;
 use crate::router::message::Routed;
 
 /// Time without an answer after which a request is sent again.
@@ -32,6 +33,8 @@ impl Failure {
     pub(super) const NO_STREAM: u64 = 10_059;
     /// The message is not there.
     pub(super) const NO_MESSAGE: u64 = 10_037;
+    /// The subject has another last sequence than expected.
+    pub(super) const WRONG_LAST_SEQUENCE: u64 = 10_071;
     /// The account has no JetStream.
     pub(super) const NO_JETSTREAM: u64 = 10_039;
 
@@ -80,6 +83,27 @@ fn payload_of(request: &Value) -> String {
     request.to_string()
 }
 
+/// Publishes for the server itself; `false` without a subscriber. The account's mappings apply: they may lead to the JetStream
+/// of another domain.
+pub(super) fn publish_own(
+    lane: &mut Lane,
+    subject: &[u8],
+    reply: Option<&[u8]>,
+    headers: &[u8],
+    payload: &[u8],
+) -> bool {
+    let Some(subject) = lane.mapped(subject).subject(subject.into()) else {
+        return false;
+    };
+    lane.route(&Routed {
+        subject: &subject,
+        reply,
+        headers_len: headers.len(),
+        body: &[headers, payload].concat(),
+        ..Routed::default()
+    })
+}
+
 impl Client {
     /// Publishes for the server itself, in the client's account; `false` without a subscriber.
     pub(super) fn tell(
@@ -89,14 +113,7 @@ impl Client {
         headers: &[u8],
         payload: &[u8],
     ) -> bool {
-        let body = [headers, payload].concat();
-        self.guest.lane().route(&Routed {
-            subject,
-            reply,
-            headers_len: headers.len(),
-            body: &body,
-            ..Routed::default()
-        })
+        publish_own(self.guest.lane(), subject, reply, headers, payload)
     }
 
     /// Publishes a request, and gives the number that its answer will have.

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
@@ -15,7 +16,7 @@ use super::received::Received;
 use super::session::Session;
 use super::{Hub, trace};
 use crate::clock;
-use crate::conn::greeting::secure;
+use crate::conn::greeting::{begins_handshake, secure};
 use crate::conn::guest::Guest;
 use crate::conn::write::{Backlog, Flushed};
 use crate::conn::{CloseReason, Conn};
@@ -147,6 +148,43 @@ impl Client {
                 Ok(Event::Woken) | Err(_) => {}
             }
             self.after_round().await;
+            if conn.is_evicted.load(Ordering::Acquire) && !conn.is_closed() {
+                Box::pin(self.on_ready(Ready::READABLE)).await;
+                conn.close(CloseReason::DuplicateClientId);
+            }
+        }
+        let has_write_failed = conn.facts.lock().reason == Some(CloseReason::WriteError);
+        if has_write_failed && self.session.is_some() {
+            Box::pin(self.drain()).await;
+        }
+    }
+
+    /// Handles the publishes and the DISCONNECT that arrived before a write failed. A client that closes without waiting
+    /// for answers resets its connection, and the socket still holds its last packets.
+    async fn drain(&mut self) {
+        let mut input = std::mem::take(&mut self.input);
+        let parser = Parser {
+            max_payload: self.guest.max_payload(),
+        };
+        while self.stores.len() < STORES_MAX {
+            match parser.parse(&input) {
+                Ok(Step::Packet { packet, len }) => {
+                    match packet {
+                        Packet::Publish(_) => self.on_packet(packet).await,
+                        Packet::Disconnect => return self.on_packet(packet).await,
+                        _ => {}
+                    }
+                    input.advance(len);
+                }
+                Ok(Step::Incomplete { .. }) => {
+                    self.guest.settle().await;
+                    input.reserve(READ_BYTES);
+                    if !matches!(self.conn.io.try_read_buf(&mut input), Ok(1..)) {
+                        return;
+                    }
+                }
+                Err(_) => return,
+            }
         }
     }
 
@@ -226,6 +264,7 @@ impl Client {
         let mut input = std::mem::take(&mut self.input);
         while !input.is_empty() && !self.conn.is_closed() {
             let step = self.check_first(&input).and_then(|parser| parser.parse(&input));
+            let step = step.and_then(|step| self.check_connect_size(step));
             let len = match step {
                 Ok(Step::Packet { packet, len }) => {
                     self.on_packet(packet).await;
@@ -254,6 +293,18 @@ impl Client {
             max_payload = max_payload.min(self.guest.live().options.limits.pre_auth_bytes_max);
         }
         Ok(Parser { max_payload })
+    }
+
+    /// Refuses a CONNECT that is larger than `max_payload` as soon as its length is known.
+    fn check_connect_size<'a>(&self, step: Step<'a>) -> Result<Step<'a>, Refused<'a>> {
+        if self.session.is_none()
+            && let Step::Packet { len: size, .. } | Step::Incomplete { needed: Some(size) } = step
+            && size > self.guest.max_payload()
+        {
+            let max = self.guest.max_payload();
+            return Err(PacketError::TooLarge { size, max }.into());
+        }
+        Ok(step)
     }
 
     /// Ends the connection of a client that sent something wrong.
@@ -285,7 +336,7 @@ impl Client {
             // Rare packets keep their state elsewhere: there would be room for it in the task of each client.
             Packet::Connect(connect) if self.session.is_none() => Box::pin(self.on_connect(&connect)).await,
             Packet::Connect(_) => self.refuse(&PacketError::SecondConnect.into()),
-            Packet::Publish(publish) => self.on_publish(&publish).await,
+            Packet::Publish(publish) => self.on_publish(&publish),
             Packet::PubAck(id) => {
                 trace::received(&self.conn, || format!("PUBACK pi={id}"));
                 self.on_puback(id);
@@ -331,6 +382,9 @@ async fn encrypt(live: Arc<Live>, conn: Arc<Conn>) {
         return;
     }
     if let (Some(endpoint), Some(stream)) = (&live.tls.mqtt, conn.io.socket()) {
+        if live.tls.encryption.allow_non_tls && !begins_handshake(&stream, b"", endpoint).await {
+            return;
+        }
         secure(&conn, endpoint, &stream, b"", true).await;
     }
 }

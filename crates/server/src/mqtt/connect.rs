@@ -2,17 +2,16 @@
 
 use std::sync::Arc;
 
-use data_encoding::BASE64;
 use natterjack_mqtt::{Connect, QoS, encode, record};
 use natterjack_subject::names::nuid;
 use serde_json::{Value, json};
 
-use super::api::Failure;
+use super::api::{Failure, content};
 use super::client::Client;
 use super::hub::Unavailable;
 use super::owner::Record;
 use super::session::{LastWill, Session};
-use super::{domain, trace};
+use super::{domain, jwt_in, trace};
 use crate::conn::CloseReason;
 use crate::conn::guest::pause;
 
@@ -35,18 +34,24 @@ impl Client {
         let will = connect.will.as_ref();
         if will.is_some_and(|will| will.qos == QoS::ExactlyOnce) && self.guest.live().mqtt.reject_qos2_publish
         {
-            tracing::error!("{} - QoS2 not supported for Will message", conn.label());
+            tracing::error!("{} - server does not accept QoS2 for Will messages", conn.label());
             self.refuse_connect(encode::QOS2_WILL_REFUSED);
             return conn.close(CloseReason::ProtocolViolation);
         }
         let password = connect
             .password
             .map(|password| String::from_utf8_lossy(password).into_owned());
+        let jwt = self
+            .guest
+            .live()
+            .trust
+            .as_ref()
+            .and_then(|_| jwt_in(password.as_deref()));
         let mut credentials = natterjack_proto::Connect {
             user: connect.user.map(str::to_owned),
             pass: password.clone(),
             auth_token: password.clone(),
-            jwt: password.filter(|_| self.guest.live().trust.is_some()),
+            jwt: jwt.map(str::to_owned),
             echo: true,
             headers: true,
             verbose: false,
@@ -101,7 +106,7 @@ impl Client {
             return Err("stored session does not match client ID".into());
         }
         let is_resumed = self.take_over(stored, connect.clean);
-        self.store_session()
+        self.store_new_session()
             .await
             .map_err(|failure| fail("storing session record", failure))?;
         self.silence_max = u64::from(connect.keep_alive_s) * 1_500_000_000;
@@ -111,7 +116,7 @@ impl Client {
         self.guest.send(&out);
         tracing::debug!("{} - Client connected", conn.label());
         if is_resumed {
-            self.resume();
+            self.resume().await;
         }
         Ok(())
     }
@@ -146,11 +151,23 @@ impl Client {
             found => found?,
         };
         let message = &found["message"];
-        let data = BASE64.decode(message["data"].as_str().unwrap_or_default().as_bytes());
-        let record = serde_json::from_slice(&data.unwrap_or_default()).map_err(|error| Failure {
-            code: 0,
-            text: format!("unable to read session record: {error}"),
-        })?;
+        let mut record = match (
+            serde_json::from_slice::<Record>(&content(message).1),
+            &self.session,
+        ) {
+            (Ok(record), _) => record,
+            // A clean session needs nothing of the record, and replaces it.
+            (Err(_), Some(session)) if session.record.clean => Record {
+                session: session.record.clone(),
+                owner: None,
+            },
+            (Err(error), _) => {
+                return Err(Failure::silence(&format!(
+                    "unable to read session record: {error}"
+                )));
+            }
+        };
+        record.session.cons.retain(|_, config| config.is_object());
         Ok(Some((record, message["seq"].as_u64().unwrap_or(0))))
     }
 
@@ -183,6 +200,20 @@ impl Client {
         if let Some(name) = config["durable_name"].as_str() {
             self.tell_api(&format!("CONSUMER.DELETE.{stream}.{name}"), &Value::Null);
         }
+    }
+
+    /// Stores the session at CONNECT. The previous connection does not wait for the deletion of its clean session's record,
+    /// which may therefore have gone since it was loaded.
+    async fn store_new_session(&mut self) -> Result<(), Failure> {
+        let stored = self.store_session().await;
+        let is_conflict = matches!(&stored, Err(failure) if failure.code == Failure::WRONG_LAST_SEQUENCE);
+        if !is_conflict || self.load_session().await?.is_some() {
+            return stored;
+        }
+        if let Some(session) = &mut self.session {
+            session.sequence = 0;
+        }
+        self.store_session().await
     }
 
     /// Stores the session as it is. Fails when another server has stored it meanwhile.

@@ -2,6 +2,7 @@
 
 use natterjack_mqtt::record::SESSION_PREFIX;
 
+use crate::account::GLOBAL_ACCOUNT;
 use crate::live::Live;
 
 /// Subjects that only one JetStream may store: clients use the sequences in its answers.
@@ -37,7 +38,10 @@ pub(super) fn session_prefix(live: &Live, account: &str) -> String {
 
 /// Subjects that the server sends over no leaf connection of `account`, since its own JetStream stores them.
 pub(crate) fn kept_here(live: &Live, account: &str) -> &'static [&'static str] {
-    if live.mqtt.port != 0 && live.options.jetstream.enabled && remote(live, account).is_none() {
+    let configured = live.options.accounts.iter().find(|known| known.name == account);
+    let has_jetstream = live.options.jetstream.enabled
+        && (account == GLOBAL_ACCOUNT || configured.is_none_or(|known| known.jetstream.is_some()));
+    if live.mqtt.port != 0 && has_jetstream && remote(live, account).is_none() {
         &OWN_RECORDS
     } else {
         &[]

@@ -3,7 +3,7 @@
 use natterjack_mqtt::record;
 use serde_json::json;
 
-use super::client::Client;
+use super::client::{Client, Then};
 use super::publish::Message;
 use super::session::{LastWill, Session};
 use crate::conn::CloseReason;
@@ -14,6 +14,10 @@ const AGAIN: &[u8] = b"-NAK";
 impl Client {
     pub(super) async fn finish(&mut self) {
         let reason = self.conn.facts.lock().reason;
+        if reason != Some(CloseReason::ServerShutdown) {
+            // A released message that stayed in its stream would be taken for the next one with its identifier.
+            self.await_stores(|then| matches!(then, Then::Forget(..))).await;
+        }
         if let Some(will) = self.session.as_mut().and_then(|session| session.will.take())
             && reason != Some(CloseReason::DuplicateClientId)
         {
@@ -42,7 +46,7 @@ impl Client {
             id: None,
         };
         // The client has gone and needs no acknowledgement.
-        let _requests = self.spread(&message).await;
+        let _requests = self.spread(&message);
         self.guest.settle().await;
     }
 
@@ -62,7 +66,11 @@ impl Client {
                 self.tell(ack, None, b"", AGAIN);
             }
             let messages = std::mem::take(&mut self.messages);
-            for (_, message) in messages {
+            for message in session
+                .held
+                .values()
+                .chain(messages.iter().map(|(_, message)| message))
+            {
                 self.tell(&message.reply, None, b"", AGAIN);
             }
             return;

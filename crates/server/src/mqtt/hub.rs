@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use natterjack_mqtt::record;
@@ -10,6 +11,8 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::inbox::{Inbox, Item, KeptMessage, put};
+use super::markers::Markers;
+use super::streams::Streams;
 use crate::account::Account;
 use crate::conn::{CloseReason, Conn};
 use crate::router::lane::Lane;
@@ -19,7 +22,9 @@ use crate::router::sub::{Service, Sub};
 /// Time for which an id is blocked after its holder was replaced. It slows down two clients that replace each other over and
 /// over.
 const REPLACED_FOR: Duration = Duration::from_secs(1);
-/// Time that a replaced client has to leave.
+/// Time that a replaced client has to handle the packets that it has sent.
+const DRAINS_WITHIN: Duration = Duration::from_secs(2);
+/// Time that it has to leave after that.
 const LEAVES_WITHIN: Duration = Duration::from_secs(1);
 /// Replaced ids that are remembered.
 const REPLACED_MAX: usize = 10_000;
@@ -39,8 +44,9 @@ pub(super) struct Hub {
     /// Wakes clients that wait for a session.
     released: Notify,
     inboxes: Mutex<HashMap<u64, Arc<Inbox>>>,
-    /// Whether the account's streams exist. Locked while a client makes them.
-    pub(super) has_streams: tokio::sync::Mutex<bool>,
+    /// Locked while a client prepares them.
+    pub(super) streams: tokio::sync::Mutex<Streams>,
+    pub(super) markers: Markers,
 }
 
 /// Reason why a client does not get its session.
@@ -55,49 +61,66 @@ pub(super) enum Unavailable {
 impl Hub {
     /// Gives the session `id` to `conn`. Another client that has it is closed first.
     pub(super) async fn claim(&self, id: &str, conn: &Arc<Conn>) -> Result<(), Unavailable> {
+        let replaced = self.holders.lock().replaced.get(id).copied();
+        if replaced.is_some_and(|at| at.elapsed() < REPLACED_FOR) {
+            return Err(Unavailable::Replaced);
+        }
         let since = Instant::now();
-        let mut is_first = true;
         loop {
             // Made before looking, so that nothing that happens in between is missed.
             let released = self.released.notified();
-            if self.take(id, conn, is_first)? {
+            let Some(holder) = self.take(id, conn) else {
                 return Ok(());
-            }
-            is_first = false;
-            let Some(left) = LEAVES_WITHIN.checked_sub(since.elapsed()) else {
+            };
+            let Some(left) = (DRAINS_WITHIN + LEAVES_WITHIN).checked_sub(since.elapsed()) else {
                 return Err(Unavailable::Held);
             };
-            let _either = timeout(left, released).await;
+            if holder.is_closed() {
+                let _either = timeout(left, released).await;
+            } else {
+                self.evict(id, conn, &holder).await;
+            }
         }
     }
 
-    /// Whether `conn` holds the session now; else asks its holder to leave.
-    fn take(&self, id: &str, conn: &Arc<Conn>, is_first: bool) -> Result<bool, Unavailable> {
+    /// Gives the session to `conn` if it is free; else returns its holder.
+    fn take(&self, id: &str, conn: &Arc<Conn>) -> Option<Arc<Conn>> {
         let mut holders = self.holders.lock();
-        let now = Instant::now();
-        let replaced = holders.replaced.get(id).copied();
-        if is_first && replaced.is_some_and(|at| now.duration_since(at) < REPLACED_FOR) {
-            return Err(Unavailable::Replaced);
-        }
-        let Some(holder) = holders.by_id.get(id).cloned() else {
+        let holder = holders.by_id.get(id).cloned();
+        if holder.is_none() {
             holders.by_id.insert(id.to_owned(), Arc::clone(conn));
-            return Ok(true);
-        };
-        if !holder.is_closed() {
-            tracing::warn!(
-                "{} - Replacing old client {:?} since both have the same client ID {id:?}",
-                conn.label(),
-                holder.label()
-            );
-            holder.close(CloseReason::DuplicateClientId);
-            if holders.replaced.len() >= REPLACED_MAX {
-                holders
-                    .replaced
-                    .retain(|_, at| now.duration_since(*at) < REPLACED_FOR);
-            }
-            holders.replaced.insert(id.to_owned(), now);
         }
-        Ok(false)
+        holder
+    }
+
+    /// Closes `holder` once it has read its last packets: a device that reconnects may be ahead of its own DISCONNECT.
+    async fn evict(&self, id: &str, conn: &Conn, holder: &Conn) {
+        holder.is_evicted.store(true, Ordering::Release);
+        holder.outbound.wake.notify_one();
+        let drained = async {
+            loop {
+                let released = self.released.notified();
+                if holder.is_closed() {
+                    return;
+                }
+                released.await;
+            }
+        };
+        let _either = timeout(DRAINS_WITHIN, drained).await;
+        holder.close(CloseReason::DuplicateClientId);
+        if holder.facts.lock().reason != Some(CloseReason::DuplicateClientId) {
+            return;
+        }
+        tracing::warn!(
+            "{} - Replacing old client {:?} since both have the same client ID {id:?}",
+            conn.label(),
+            holder.label()
+        );
+        let replaced = &mut self.holders.lock().replaced;
+        if replaced.len() >= REPLACED_MAX {
+            replaced.retain(|_, at| at.elapsed() < REPLACED_FOR);
+        }
+        replaced.insert(id.to_owned(), Instant::now());
     }
 
     /// Releases the session `id` if `conn` holds it.

@@ -6,8 +6,6 @@
 //!   PUBLISH ─▶ Client ─▶ Guest::publish ─▶ Lane::route ─▶ Target::Client, Target::Mqtt (QoS 0)
 //!                 └─ QoS 1, 2 ─▶ stream $MQTT_msgs ─▶ a consumer of each subscription ─▶ Inbox ─▶ Client ─▶ PUBLISH
 //! ```
-//! A client has one task, which owns its session. Nobody else touches that: messages of consumers and answers of JetStream come
-//! through its inbox, messages with QoS 0 go past it to the socket.
 
 mod api;
 mod client;
@@ -16,13 +14,17 @@ mod domain;
 mod finish;
 mod hub;
 mod inbox;
+mod legacy;
+mod markers;
 mod outgoing;
 mod owner;
 mod publish;
 mod received;
+mod requester;
 mod retained;
 mod review;
 mod session;
+mod sparkplug;
 mod streams;
 mod subscribe;
 mod subscriber;
@@ -33,6 +35,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use natterjack_auth::jwt::{UserClaims, decode};
 use natterjack_config::Tls;
 use natterjack_mqtt::encode;
 use natterjack_subject::names::name_hash;
@@ -49,7 +52,7 @@ use crate::spawn::contained;
 pub(crate) use domain::kept_here;
 use hub::Hub;
 pub(crate) use review::review_retained;
-pub(crate) use subscriber::Subscriber;
+pub(crate) use subscriber::{Subscriber, store_imported};
 
 /// Length of hashes in the names of sessions and servers.
 const HASH_LEN: usize = 8;
@@ -193,6 +196,11 @@ pub(crate) fn settings(server: &Server) -> Value {
         settings[key] = value;
     }
     settings
+}
+
+/// The user JWT in `password`, if it is one. MQTT has no other field for it.
+pub(crate) fn jwt_in(password: Option<&str>) -> Option<&str> {
+    password.filter(|text| decode::<UserClaims>(text).is_ok())
 }
 
 /// Answer to a CONNECT with wrong credentials.

@@ -8,7 +8,7 @@ use natterjack_subject::tokens;
 use super::client::{Client, Then};
 use super::inbox::KeptMessage;
 use super::session::RELEASES;
-use super::trace;
+use super::{sparkplug, trace};
 use crate::conn::CloseReason;
 use crate::conn::write::{Parts, Queued};
 
@@ -39,18 +39,37 @@ impl Client {
     /// Sends the consumers' deliveries, as long as the client keeps up.
     pub(super) fn send_messages(&mut self) {
         while !self.is_slow() && !self.conn.is_closed() {
-            let Some((consumer, message)) = self.messages.pop_front() else {
+            let Some((consumer, message)) = self.next_message() else {
                 return;
             };
             if consumer == RELEASES {
                 self.send_release(&message);
             } else {
-                self.send_message(consumer, &message);
+                self.send_message(consumer, message);
             }
         }
     }
 
-    fn send_message(&mut self, consumer: u32, message: &KeptMessage) {
+    /// Whether `max_ack_pending`, which holds for all subscriptions together, allows another message in flight.
+    fn has_room(&self) -> bool {
+        let limit = usize::from(self.guest.live().mqtt.max_ack_pending);
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.flights.unacknowledged() < limit)
+    }
+
+    /// The oldest held message if there is room for it, else the next delivery.
+    fn next_message(&mut self) -> Option<(u32, KeptMessage)> {
+        if self.has_room()
+            && let Some(((_, consumer), message)) = self.session.as_mut()?.held.pop_first()
+        {
+            return Some((consumer, message));
+        }
+        self.messages.pop_front()
+    }
+
+    fn send_message(&mut self, consumer: u32, message: KeptMessage) {
+        let has_room = self.has_room();
         let Some(receipt) = Receipt::parse(&message.reply) else {
             return;
         };
@@ -69,10 +88,12 @@ impl Client {
             return;
         }
         let sequence = receipt.sequence;
-        let Some(id) = session
-            .flights
-            .publish(Origin { consumer, sequence }, qos, &message.reply)
-        else {
+        let origin = Origin { consumer, sequence };
+        if !has_room && !session.flights.contains(origin) {
+            session.held.insert((sequence, consumer), message);
+            return;
+        }
+        let Some(id) = session.flights.publish(origin, qos, &message.reply) else {
             // It comes again.
             return;
         };
@@ -84,7 +105,11 @@ impl Client {
             dup: receipt.delivered > 1,
             id,
         };
-        self.send_publish(&topic, how, message.payload());
+        self.send_publish(
+            &topic,
+            how,
+            &sparkplug::delivered_payload(subject, message.payload()),
+        );
     }
 
     /// Sends a PUBLISH.

@@ -1,8 +1,11 @@
 //! Messages from the client. One with QoS 1 is answered once streams have it; one with QoS 2 waits in a stream for its release.
 
+use std::time::Duration;
+
 use natterjack_mqtt::{Publish, QoS, encode, record};
 use natterjack_proto::Headers;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::api::{Failure, content};
 use super::client::{Client, Store, Then};
@@ -31,7 +34,7 @@ pub(super) struct Message<'a> {
 }
 
 impl Client {
-    pub(super) async fn on_publish(&mut self, publish: &Publish<'_>) {
+    pub(super) fn on_publish(&mut self, publish: &Publish<'_>) {
         trace::publish(&self.conn, publish);
         if publish.qos == QoS::ExactlyOnce {
             return self.keep_publish(publish);
@@ -44,7 +47,7 @@ impl Client {
             flags: publish.flags(),
             id: None,
         };
-        let requests = self.spread(&message).await;
+        let requests = self.spread(&message);
         if publish.qos == QoS::AtLeastOnce {
             self.await_stored(requests, Then::Answer(encode::PUBACK, publish.id));
         }
@@ -71,6 +74,18 @@ impl Client {
             then,
         });
         self.finish_stores();
+    }
+
+    /// Waits until no message is being stored whose next step `is_awaited`. Each has a deadline.
+    pub(super) async fn await_stores(&mut self, is_awaited: impl Fn(&Then) -> bool) {
+        while self.stores.iter().any(|store| is_awaited(&store.then)) {
+            self.guest.settle().await;
+            let until = self.stores.front().map_or(0, |store| store.until);
+            let left = Duration::from_nanos(until.saturating_sub(clock::mono()));
+            let _late = timeout(left, self.inbox.arrived()).await;
+            self.take_mail();
+            self.finish_stores();
+        }
     }
 
     /// Takes the next step for stored messages. A message that could not be stored ends the connection: the client sends it
@@ -113,7 +128,7 @@ impl Client {
 
     /// Passes a message on: to subscribers, to the stream of messages with QoS 1 and 2, and to that of retained ones. Gives the
     /// numbers of the requests to be answered. A message that the client may not publish is dropped.
-    pub(super) async fn spread(&mut self, message: &Message<'_>) -> Vec<u64> {
+    pub(super) fn spread(&mut self, message: &Message<'_>) -> Vec<u64> {
         if self.is_reserved(message.subject) {
             return Vec::new();
         }
@@ -138,11 +153,7 @@ impl Client {
             return Vec::new();
         };
         let mut requests = Vec::new();
-        // First, since it may wait: an answer that comes before its request is noted is dropped.
-        if message.flags & 1 != 0 {
-            let request = self.retain(&subject, message).await;
-            requests.extend(request);
-        }
+        requests.extend(self.retain(&subject, message));
         if message.qos > QoS::AtMostOnce {
             let stored = [record::MESSAGE_PREFIX.as_bytes(), &*subject].concat();
             let known = message
@@ -177,7 +188,7 @@ impl Client {
     /// Keeps a message with QoS 2 until its release.
     fn keep_publish(&mut self, publish: &Publish<'_>) {
         if self.guest.live().mqtt.reject_qos2_publish {
-            tracing::error!("{} - QoS2 publish not supported", self.conn.label());
+            tracing::error!("{} - QoS=2 is disabled for PUBLISH messages", self.conn.label());
             return self.conn.close(CloseReason::ProtocolViolation);
         }
         // Checked now as well as at its release, which may come from another user with the same client id.
@@ -207,8 +218,14 @@ impl Client {
             Then::Forget(other, _) | Then::Answer(encode::PUBCOMP, other) => other == id,
             _ => false,
         };
-        if self.stores.iter().any(is_released) {
+        // A client that does not wait for PUBREC is ahead of the stream.
+        self.await_stores(|then| matches!(then, Then::Receive(other, _) if *other == id))
+            .await;
+        if self.conn.is_closed() {
             return;
+        }
+        if self.stores.iter().any(is_released) {
+            return self.await_stored(Vec::new(), Then::Answer(encode::PUBCOMP, id));
         }
         let session = self.session.as_mut();
         if let Some(received) = session.and_then(|session| session.received.release(id)) {
@@ -221,7 +238,7 @@ impl Client {
                 flags: received.flags,
                 id: Some(&known),
             };
-            let requests = self.spread(&message).await;
+            let requests = self.spread(&message);
             return self.await_stored(requests, Then::Forget(id, received.sequence));
         }
         if let Err(failure) = self.release(id).await {
@@ -278,7 +295,7 @@ impl Client {
                 flags: flags.unwrap_or(0),
                 id: Some(&known),
             };
-            let requests = self.spread(&message).await;
+            let requests = self.spread(&message);
             self.all_stored(requests).await?;
         }
         let request = json!({ "seq": sequence, "no_erase": true });

@@ -1,53 +1,71 @@
 //! Retained messages: the last of each topic that was published so, for later subscribers.
 
+use data_encoding::BASE64;
 use natterjack_mqtt::encode::Delivery;
 use natterjack_mqtt::flight::Origin;
 use natterjack_mqtt::{QoS, record, topic};
 use natterjack_proto::Headers;
-use natterjack_subject::is_literal;
 use serde_json::{Value, json};
 
 use super::api::{Failure, content};
 use super::client::Client;
 use super::publish::Message;
-use super::session::{RETAINED, parts};
-
-/// Removes the retained message of `topic`, which is stored on the subject `stored`: the headers of the marker that replaces
-/// it, and the request that purges the marker. As in nats-server, the marker also reaches the streams behind leaf connections.
-pub(super) fn removal(stored: &[u8], topic: &[u8], flags: u8) -> (Vec<u8>, Option<Value>) {
-    let flags = [b'-', record::flag_digit(flags)];
-    let marker = record::headers(&[(record::RETAINED_TOPIC, topic), (record::RETAINED_FLAGS, &flags)]);
-    // `*` and `>` are ordinary levels of a topic, but a purge would take them for wildcards.
-    let purge = is_literal(stored).then(|| json!({ "filter": String::from_utf8_lossy(stored) }));
-    (marker, purge)
-}
+use super::session::parts;
+use super::{markers, sparkplug};
 
 /// The request for the first message on `filter` from `sequence` on.
 pub(super) fn next_request(filter: &str, sequence: u64) -> Value {
     json!({ "seq": sequence, "next_by_subj": filter })
 }
 
+/// Reads the flags and the payload of a stored retained message.
+fn flags_and_payload(headers: &[u8], payload: Vec<u8>) -> Option<(u8, Vec<u8>)> {
+    if let Some(flags) = Headers::new(headers).get(record::RETAINED_FLAGS) {
+        return record::flags(flags).map(|flags| (flags, payload));
+    }
+    // Older nats-servers store JSON without headers.
+    let old: Value = serde_json::from_slice(&payload).ok()?;
+    let payload = BASE64.decode(old["msg"].as_str()?.as_bytes()).ok()?;
+    Some((u8::try_from(old["flags"].as_u64().unwrap_or(0)).ok()?, payload))
+}
+
 impl Client {
-    /// Replaces the retained message of the subject by `message`; an empty one only removes it. Gives the number of the request
-    /// to be answered, if any.
-    pub(super) async fn retain(&mut self, subject: &[u8], message: &Message<'_>) -> Option<u64> {
+    /// Stores `message`, which went to `subject`, if it is to be retained or is a Sparkplug birth. Returns the number of the
+    /// request to be answered.
+    pub(super) fn retain(&mut self, subject: &[u8], message: &Message<'_>) -> Option<u64> {
+        match (message.flags & 1 != 0, sparkplug::is_birth(subject)) {
+            (true, false) => self.store_retained(subject, message),
+            (false, true) => {
+                let subject = [sparkplug::CERTIFICATES, subject].concat();
+                if !message.payload.is_empty() {
+                    self.tell(&subject, None, b"", message.payload);
+                }
+                let mut topic = Vec::new();
+                topic::from_subject(&subject, &mut topic);
+                let certificate = Message {
+                    topic: &topic,
+                    flags: message.flags | 1,
+                    ..*message
+                };
+                self.store_retained(&subject, &certificate)
+            }
+            // Sparkplug forbids the retain flag on a birth, and nats-server keeps nothing of such a message.
+            _ => None,
+        }
+    }
+
+    fn remove_marker_later(&mut self, stored: &[u8]) {
+        if let Some(hub) = &self.hub {
+            markers::remove_later(&self.server, &self.guest.lane().account, hub, stored);
+        }
+    }
+
+    /// Replaces the retained message of `subject`; an empty message deletes it.
+    fn store_retained(&mut self, subject: &[u8], message: &Message<'_>) -> Option<u64> {
         let stored = [record::RETAINED_PREFIX.as_bytes(), subject].concat();
         if message.payload.is_empty() {
-            let (marker, purge) = removal(&stored, message.topic, message.flags);
-            let Some(request) = purge else {
-                return self.request(&stored, &marker, b"");
-            };
-            self.tell(&stored, None, &marker, b"");
-            let purged = self
-                .api(&format!("STREAM.PURGE.{}", record::RETAINED), &request)
-                .await;
-            if let Err(failure) = purged {
-                tracing::error!(
-                    "{} - unable to delete retained message: {failure}",
-                    self.conn.label()
-                );
-            }
-            return None;
+            self.remove_marker_later(&stored);
+            return self.request(&stored, &markers::headers(message.topic, message.flags), b"");
         }
         let user = self.conn.facts.lock().user.clone().unwrap_or_default();
         let origin = self.origin.clone();
@@ -66,6 +84,14 @@ impl Client {
 
     /// Sends the retained messages that a subscription to `filter` asks for.
     pub(super) async fn send_retained(&mut self, filter: &str, granted: QoS) {
+        let Some(subscription) = self
+            .session
+            .as_ref()
+            .and_then(|session| session.subscriptions.get(filter))
+        else {
+            return;
+        };
+        let consumer = subscription.retained;
         for (filter, _) in parts(filter) {
             let subject = format!("{}{filter}", record::RETAINED_PREFIX);
             let mut next = 1;
@@ -75,7 +101,7 @@ impl Client {
                 match self.api(&what, &request).await {
                     Ok(found) => {
                         next = found["message"]["seq"].as_u64().unwrap_or(u64::MAX - 1) + 1;
-                        self.send_one_retained(&found["message"], &filter, granted);
+                        self.send_one_retained(&found["message"], &filter, granted, consumer);
                     }
                     Err(failure) if failure.code == Failure::NO_MESSAGE => break,
                     Err(failure) => {
@@ -90,37 +116,45 @@ impl Client {
         }
     }
 
-    fn send_one_retained(&mut self, message: &Value, filter: &str, granted: QoS) {
+    fn send_one_retained(&mut self, message: &Value, filter: &str, granted: QoS, consumer: u32) {
         let stored = message["subject"].as_str().unwrap_or_default();
         let subject = stored
             .strip_prefix(record::RETAINED_PREFIX)
             .unwrap_or_default()
             .as_bytes();
         let (headers, payload) = content(message);
-        let headers = Headers::new(&headers);
-        // nats-server marks messages so before it deletes them.
-        let flags = headers
-            .get(record::RETAINED_FLAGS)
-            .filter(|flags| !flags.starts_with(b"-"));
-        let Some(flags) = flags.and_then(record::flags) else {
+        if markers::is_marker(&headers) {
+            return self.remove_marker_later(stored.as_bytes());
+        }
+        let Some((flags, payload)) = flags_and_payload(&headers, payload) else {
             return;
         };
-        if topic::is_reserved_for(filter.as_bytes(), subject)
+        let Some(published) = QoS::from_number(flags >> 1 & 3) else {
+            return;
+        };
+        if payload.is_empty()
+            || topic::is_reserved_for(filter.as_bytes(), subject)
             || !self.conn.may_receive(subject, subject, None)
         {
             return;
         }
-        let qos = record::flags_qos(flags).min(granted);
+        let mut qos = published.min(granted);
+        if qos == QoS::ExactlyOnce && self.guest.live().mqtt.reject_qos2_publish {
+            let label = self.conn.label();
+            return tracing::warn!(
+                "{label} - Rejecting retained message with QoS2 for subscription {filter:?}, as configured"
+            );
+        }
         let Some(session) = &mut self.session else { return };
         let mut id = 0;
         if qos > QoS::AtMostOnce {
             let origin = Origin {
-                consumer: RETAINED,
+                consumer,
                 sequence: message["seq"].as_u64().unwrap_or(0),
             };
             match session.flights.publish(origin, qos, b"") {
                 Some(free) => id = free,
-                None => return,
+                None => qos = QoS::AtMostOnce,
             }
         }
         let mut topic = Vec::new();

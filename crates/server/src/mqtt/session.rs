@@ -8,16 +8,15 @@ use natterjack_mqtt::{QoS, Will, record};
 use natterjack_subject::names::name_hash;
 
 use super::HASH_LEN;
+use super::inbox::KeptMessage;
 use super::owner::Owner;
 use super::received::Waiting;
 use crate::router::sub::Sub;
 
 /// Number of the consumer of releases.
 pub(super) const RELEASES: u32 = 0;
-/// Stands for the consumer of retained messages, which have none.
-pub(super) const RETAINED: u32 = 1;
 /// Number of the first consumer of a subscription.
-const FIRST: u32 = 2;
+const FIRST: u32 = 1;
 /// Messages that may be on their way to all subscriptions of a client.
 pub(super) const PENDING_MAX: u64 = 65_535;
 
@@ -58,6 +57,8 @@ pub(super) struct Subscription {
     pub(super) qos: QoS,
     /// Its own subscriptions: one subject, or for `a/#` also `a`.
     pub(super) live: Vec<Arc<Sub>>,
+    /// Takes the place of a consumer's number for its retained messages.
+    pub(super) retained: u32,
 }
 
 /// A session.
@@ -80,6 +81,8 @@ pub(super) struct Session {
     pub(super) consumers: HashMap<u32, Consumer>,
     next_consumer: u32,
     pub(super) flights: Flights,
+    /// Messages that wait for room within `max_ack_pending`, by sequence and consumer. Each consumer's own limit bounds them.
+    pub(super) held: BTreeMap<(u64, u32), KeptMessage>,
     /// Messages with QoS 2 that wait for their release.
     pub(super) received: Waiting,
     pub(super) will: Option<LastWill>,
@@ -103,6 +106,7 @@ impl Session {
             consumers: HashMap::new(),
             next_consumer: FIRST,
             flights: Flights::default(),
+            held: BTreeMap::new(),
             received: Waiting::default(),
             will: None,
         }
@@ -124,6 +128,12 @@ impl Session {
     pub(super) const fn number(&mut self) -> u32 {
         self.next_consumer += 1;
         self.next_consumer - 1
+    }
+
+    /// Drops the messages of `consumer` that are in flight or wait for room.
+    pub(super) fn forget(&mut self, consumer: u32) {
+        self.flights.forget(consumer);
+        self.held.retain(|(_, other), _| *other != consumer);
     }
 
     /// The number of the consumer for `key`.

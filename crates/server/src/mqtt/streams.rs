@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::api::Failure;
 use super::client::Client;
+use super::domain;
 use super::hub::Hub;
 
 /// Streams in the order in which they are needed, with what nats-server calls them when it cannot have one.
@@ -20,6 +21,14 @@ const STREAMS: [(&str, &str); 5] = [
 
 /// Replicas of a stream, at most, unless the configuration asks for more.
 const REPLICAS_MAX: usize = 3;
+
+/// Progress in preparing the streams of an account.
+#[derive(Debug, Default)]
+pub(super) struct Streams {
+    exist: bool,
+    /// Set when the stream of sessions is created, until those of old nats-servers are in it.
+    needs_transfer: bool,
+}
 
 fn config(name: &str, replicas: usize, sessions: &str) -> Value {
     let mut config = json!({
@@ -49,25 +58,39 @@ fn config(name: &str, replicas: usize, sessions: &str) -> Value {
 impl Client {
     /// Makes the account's streams unless they exist.
     pub(super) async fn prepare_streams(&mut self, hub: &Arc<Hub>) -> Result<(), String> {
-        let mut has_streams = hub.has_streams.lock().await;
-        if !*has_streams {
-            self.make_streams().await?;
-            *has_streams = true;
+        let mut streams = hub.streams.lock().await;
+        if !streams.exist {
+            self.make_streams(&mut streams).await?;
+            streams.exist = true;
+        }
+        if streams.needs_transfer {
+            match self.transfer_sessions().await {
+                Ok(()) => streams.needs_transfer = false,
+                // The next client tries again.
+                Err(failure) => tracing::error!("Unable to transfer MQTT session streams: {failure}"),
+            }
         }
         Ok(())
     }
 
-    async fn make_streams(&mut self) -> Result<(), String> {
+    async fn make_streams(&mut self, streams: &mut Streams) -> Result<(), String> {
         let account = Arc::clone(&self.guest.lane().account.name);
         let replicas = self.replicas();
         let prefix = self.session_prefix();
         // Without a domain `>` would match the sessions of all domains.
         let wildcard = if prefix == SESSION_PREFIX { '*' } else { '>' };
         let sessions = format!("{prefix}{wildcard}");
-        let mut is_told = false;
+        let domain = domain::remote(self.guest.live(), &account);
+        let domain = domain.map_or_else(String::new, |domain| format!(" in domain {domain:?}"));
+        tracing::info!(
+            "Creating MQTT streams/consumers with replicas {replicas} for account {account:?}{domain}"
+        );
         for (name, called) in STREAMS {
             match self.api_again(&format!("STREAM.INFO.{name}"), &Value::Null).await {
-                Ok(_) => continue,
+                Ok(info) => {
+                    self.check_stream(&account, name, called, &info["config"]).await?;
+                    continue;
+                }
                 Err(failure) if failure.code == Failure::NO_STREAM => {}
                 Err(failure) => {
                     return Err(format!(
@@ -75,17 +98,36 @@ impl Client {
                     ));
                 }
             }
-            if !std::mem::replace(&mut is_told, true) {
-                tracing::info!(
-                    "Creating MQTT streams/consumers with replicas {replicas} for account {account:?}"
-                );
-            }
+            streams.needs_transfer |= name == SESSIONS;
             let config = config(name, replicas, &sessions);
             self.api_again(&format!("STREAM.CREATE.{name}"), &config)
                 .await
                 .map_err(|failure| format!("create {called} stream for account {account:?}: {failure}"))?;
         }
         Ok(())
+    }
+
+    /// Compares an existing stream with what this server would create.
+    async fn check_stream(
+        &mut self,
+        account: &str,
+        name: &str,
+        called: &str,
+        config: &Value,
+    ) -> Result<(), String> {
+        let current = config["num_replicas"].as_i64().unwrap_or(1);
+        let configured = self.guest.live().mqtt.stream_replicas;
+        if configured > 0 && current != configured {
+            tracing::warn!(
+                "MQTT {called} stream replicas mismatch: current is {current} but configuration is {configured} for '{account} > {name}'"
+            );
+        }
+        if name != RETAINED || !config.is_object() {
+            return Ok(());
+        }
+        self.convert_retained(config.clone())
+            .await
+            .map_err(|failure| format!("update {called} stream for account {account:?}: {failure}"))
     }
 
     /// Number of replicas: the cluster's online servers, or its configured routes if those are more.

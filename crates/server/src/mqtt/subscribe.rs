@@ -101,6 +101,8 @@ impl Client {
         }
         let mut qos = filter.qos;
         if qos == QoS::ExactlyOnce && self.guest.live().mqtt.downgrade_qos2_subscribe {
+            let label = self.conn.label();
+            tracing::warn!("{label} - Downgrading subscription QoS2 to QoS1 for {subject:?}, as configured");
             qos = QoS::AtLeastOnce;
         }
         if !self.may_consume(qos) {
@@ -139,6 +141,9 @@ impl Client {
         };
         if let Some(known) = session.subscriptions.get_mut(subject) {
             known.qos = qos;
+            if qos == QoS::AtMostOnce {
+                session.flights.forget(known.retained);
+            }
             for sub in &known.live {
                 if let Target::Mqtt(to) = &sub.target {
                     to.set_qos(qos);
@@ -156,7 +161,11 @@ impl Client {
             live.push(Sub::mqtt(subject.as_bytes(), key.as_bytes(), to, filtered));
         }
         live.iter().for_each(|sub| self.guest.subscribe(sub));
-        let subscription = super::session::Subscription { qos, live };
+        let subscription = super::session::Subscription {
+            qos,
+            live,
+            retained: session.number(),
+        };
         session.subscriptions.insert(subject.to_owned(), subscription);
         true
     }
@@ -191,7 +200,7 @@ impl Client {
             if session.consumer(&key).is_some() {
                 continue;
             }
-            // The subscription was dormant for lack of permission.
+            // The session is resumed, or the subscription was dormant for lack of permission.
             if let Some(config) = session.record.cons.get(&key).cloned() {
                 self.hear_consumer(&key, &config);
                 continue;
@@ -323,6 +332,7 @@ impl Client {
         session.record.subs.remove(subject);
         if let Some(subscription) = session.subscriptions.remove(subject) {
             subscription.live.iter().for_each(|sub| self.conn.drop_sub(sub));
+            session.forget(subscription.retained);
         }
         self.end_consumers(subject).await;
     }
@@ -332,7 +342,7 @@ impl Client {
         for (_, key) in parts(subject) {
             let Some(session) = &mut self.session else { return };
             if let Some(number) = session.consumer(&key) {
-                session.flights.forget(number);
+                session.forget(number);
                 if let Some(consumer) = session.consumers.remove(&number) {
                     self.conn.drop_sub(&consumer.sub);
                 }
@@ -352,7 +362,7 @@ impl Client {
     }
 
     /// Resumes the subscriptions of a stored session. Those that the client is not allowed stay in it, and keep their messages.
-    pub(super) fn resume(&mut self) {
+    pub(super) async fn resume(&mut self) {
         let Some(session) = &self.session else { return };
         let record = session.record.clone();
         if let Some(config) = &record.pubrel {
@@ -363,12 +373,16 @@ impl Client {
             if self.must_leave(subject) || !self.may_consume(qos) || !self.listen(subject, qos) {
                 continue;
             }
-            for (_, key) in parts(subject) {
-                if let Some(config) = record.cons.get(&key) {
-                    self.hear_consumer(&key, config);
-                }
+            if qos > QoS::AtMostOnce
+                && let Err(why) = self.add_consumers(subject, qos).await
+            {
+                tracing::error!(
+                    "{} - unable to resume subscription {subject:?}: {why}",
+                    self.conn.label()
+                );
             }
         }
+        self.keep_session(Some(record)).await;
     }
 
     /// Silences the consumers of subscriptions that a new configuration does not permit.
@@ -389,6 +403,7 @@ impl Client {
                 }
             }
             if let Some(subscription) = session.subscriptions.remove(&subject) {
+                session.forget(subscription.retained);
                 subscription.live.iter().for_each(|sub| self.conn.drop_sub(sub));
             }
         }

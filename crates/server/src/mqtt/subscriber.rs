@@ -1,5 +1,6 @@
 //! A subscription as the router sees it: turns messages into packets with QoS 0, in the publisher's task.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -7,13 +8,40 @@ use natterjack_mqtt::encode::{Delivery, publish_head};
 use natterjack_mqtt::{QoS, record, topic};
 use natterjack_proto::Headers;
 
-use super::trace;
+use super::{sparkplug, trace};
 use crate::conn::write::{Parts, Queued};
 use crate::conn::{CloseReason, Conn};
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::Sub;
 use crate::router::trace::Undelivered;
+
+/// The QoS of a message that an MQTT client published with QoS 1 or 2.
+fn stored_qos(message: &Routed<'_>) -> Option<QoS> {
+    if message.headers_len == 0 {
+        return None;
+    }
+    let qos = record::published_qos(Headers::new(message.headers()).get(record::PUBLISHED)?)?;
+    (qos > QoS::AtMostOnce).then_some(qos)
+}
+
+/// Stores a message with QoS 1 or 2 that a service import brings into the account of `lane` on `subject`, for the sessions there.
+pub(crate) fn store_imported(lane: &mut Lane, subject: &[u8], message: &Routed<'_>) {
+    let Some(qos) = stored_qos(message) else { return };
+    if message.subject.starts_with(record::OWN_PREFIX) || lane.trace.as_ref().is_some_and(|trace| trace.only)
+    {
+        return;
+    }
+    let stored = [record::MESSAGE_PREFIX.as_bytes(), subject].concat();
+    let headers = record::headers(&[(record::PUBLISHED, &[b'0' + qos.number()])]);
+    lane.route(&Routed {
+        subject: &stored,
+        crossed: message.crossed,
+        headers_len: headers.len(),
+        body: &[&headers, message.payload()].concat(),
+        ..Routed::default()
+    });
+}
 
 /// A client that speaks MQTT, and the QoS of its subscription.
 #[derive(Debug)]
@@ -36,14 +64,10 @@ impl Subscriber {
         self.qos.store(qos.number(), Ordering::Relaxed);
     }
 
-    /// Whether the message comes by the subscription's consumer. One of another account does not: only that has it in a stream.
+    /// Whether the message comes by the subscription's consumer. One of a stream import does not: only the exporter stores it.
     fn comes_by_consumer(&self, message: &Routed<'_>, lane: &Lane) -> bool {
         self.qos.load(Ordering::Relaxed) > 0
-            && message.headers_len > 0
-            && Headers::new(message.headers())
-                .get(record::PUBLISHED)
-                .and_then(record::published_qos)
-                .is_some_and(|qos| qos > QoS::AtMostOnce)
+            && stored_qos(message).is_some()
             && Arc::ptr_eq(&lane.account, &self.conn.facts.lock().account)
     }
 
@@ -72,20 +96,24 @@ impl Subscriber {
         }
         let mut topic = Vec::with_capacity(message.subject.len());
         topic::from_subject(message.subject, &mut topic);
-        let payload = message.payload();
+        let payload = sparkplug::delivered_payload(message.subject, message.payload());
         let mut head = Vec::with_capacity(topic.len() + 8);
-        let how = Delivery::default();
+        let how = Delivery {
+            retain: sparkplug::birth_of(message.subject).is_some(),
+            ..Delivery::default()
+        };
         if !publish_head(&mut head, &topic, how, payload.len()) {
             return Err(Undelivered::SubscriptionDenied);
         }
         sub.delivered.fetch_add(1, Ordering::Relaxed);
         trace::published(conn, &topic, how, payload.len());
-        let shared = message.shared.map(|shared| shared.slice(message.headers_len..));
+        let shared = message.shared.filter(|_| matches!(payload, Cow::Borrowed(_)));
+        let shared = shared.map(|shared| shared.slice(message.headers_len..));
         let parts = Parts {
             head: &head,
             sid: b"",
             tail: b"",
-            body: payload,
+            body: &payload,
             end: b"",
             shared: shared.as_ref(),
         };

@@ -204,13 +204,9 @@ impl Cache {
             "cached_unknown_responses": count(Status::Unknown),
         });
         let mut page = Map::new();
-        let kind = if self.options.is_on { "local" } else { "none" };
-        page.insert("cache_type".into(), kind.into());
+        page.insert("cache_type".into(), "local".into());
         if let Value::Object(all) = all {
-            page.extend(
-                all.into_iter()
-                    .filter(|(_, value)| self.options.is_on && *value != 0),
-            );
+            page.extend(all.into_iter().filter(|(_, value)| *value != 0));
         }
         page.into()
     }

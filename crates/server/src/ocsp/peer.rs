@@ -48,9 +48,10 @@ impl Default for Answers {
 }
 
 impl Answers {
-    /// As `/varz` shows them.
-    pub(crate) fn page(&self) -> Value {
-        self.cache.lock().page()
+    /// As `/varz` shows them; `None` while the cache is off.
+    pub(crate) fn page(&self) -> Option<Value> {
+        let cache = self.cache.lock();
+        cache.options().is_on.then(|| cache.page())
     }
 
     /// Remembers the task that keeps the status of `certificates` up to date, and ends those whose certificates are gone.

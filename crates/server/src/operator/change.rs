@@ -30,7 +30,7 @@ pub(super) async fn update(
     let mut trust = trust(server);
     let is_cache = matches!(server.resolver.get(), Some(Resolver::Cache(_)));
     for (at, (key, token)) in tokens.iter().enumerate() {
-        let mut taken = trust.admit(key, token).map_err(|issues| issues.join(", "));
+        let mut taken = admit(&mut trust, key, token);
         if let (Ok(()), Some(folder)) = (&taken, folder) {
             if is_cache {
                 folder::make_room(folder.dir.as_ref(), key, folder.limit);
@@ -45,6 +45,19 @@ pub(super) async fn update(
     }
     put_in_force(server, trust);
     Ok(())
+}
+
+/// Applies `token`, unless it is not valid yet and the account has another: its clients would be locked out.
+fn admit(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
+    let claims = trust.read(token).map_err(|issues| issues.join(", "))?.claims;
+    if claims.subject == key && claims.not_before_s > clock::unix_s() && trust.tenant(key).is_some() {
+        tracing::error!("Account [{key}] keeps its previous JWT: claim is not yet valid");
+        return Ok(());
+    }
+    for error in claims.mapping_errors() {
+        tracing::error!("Error adding subject mapping for account [{key}]: {error}");
+    }
+    trust.admit(key, token).map_err(|issues| issues.join(", "))
 }
 
 /// Removes accounts and disconnects their clients; returns errors.

@@ -1,4 +1,4 @@
-//! Fetches missing account JWTs from an account server by HTTP, or from other servers of the cluster. `natterjack-auth`
+//! Fetches missing account JWTs from an account server by HTTP, from the resolver's folder, or from other servers. `natterjack-auth`
 //! decides which are trusted.
 
 use std::collections::{BTreeSet, HashMap};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::timeout;
 
-use super::{catch_up, change};
+use super::{catch_up, change, folder};
 use crate::http;
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
@@ -28,6 +28,8 @@ const AT_A_TIME: usize = 32;
 const JWT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Most queued answers of other servers.
 const ANSWERS_MAX: usize = 64;
+/// Wait for one more answer where the number of servers is not known.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Outcome of a fetch, once it has ended.
 pub(crate) type Fetched = watch::Receiver<Option<Result<(), String>>>;
@@ -72,7 +74,7 @@ pub(crate) async fn ended(mut fetched: Fetched) {
 fn begin(server: &Arc<Server>, key: &str, is_shared: bool) -> Option<Fetched> {
     let can_ask = match server.resolver.get()? {
         Resolver::Url(_) => true,
-        Resolver::Full(_) | Resolver::Cache(_) => others(server) > 0,
+        Resolver::Full(_) | Resolver::Cache(_) => others(server).count > 0 || stored(server, key).is_some(),
         _ => false,
     };
     if !can_ask || !is_account(key) {
@@ -107,9 +109,36 @@ fn begin(server: &Arc<Server>, key: &str, is_shared: bool) -> Option<Fetched> {
     Some(fetched)
 }
 
-/// Number of other servers in the cluster.
-fn others(server: &Server) -> usize {
-    server.cluster.get().map_or(0, |cluster| cluster.remotes())
+/// Servers that can be asked.
+struct Others {
+    /// Members of the cluster, plus one for each hub of the system account and each gateway.
+    count: usize,
+    /// Whether there may be more, behind these hubs and gateways.
+    may_be_more: bool,
+}
+
+fn others(server: &Server) -> Others {
+    let system = server.accounts.get(server.system_account());
+    let links = system.map(|system| system.leafs.all()).unwrap_or_default();
+    let hubs = links.iter().filter(|link| link.is_spoke).count();
+    let clusters = hubs
+        + server
+            .gateways
+            .get()
+            .map_or(0, |gateways| gateways.outbound().len());
+    Others {
+        count: clusters + server.cluster.get().map_or(0, |cluster| cluster.remotes()),
+        may_be_more: clusters > 0,
+    }
+}
+
+/// A valid JWT of the account `key` that somebody has put into the resolver's folder, and that is not in force yet.
+fn stored(server: &Server, key: &str) -> Option<String> {
+    let folder = server.resolver.get()?.folder().filter(|_| is_account(key))?;
+    let token = folder::token(folder.dir.as_ref(), key)?;
+    let trust = server.live.load().trust.clone()?;
+    let is_new = trust.tenant(key).is_none_or(|tenant| tenant.token != token);
+    (is_new && trust.read(&token).is_ok()).then_some(token)
 }
 
 /// Fetches the account `key`, and those that it imports from.
@@ -165,6 +194,9 @@ async fn one(server: &Arc<Server>, resolver: &Resolver, key: &str) -> Result<Str
             .map_err(|why| failed(&why))?;
         return Ok(in_text(&String::from_utf8_lossy(&body)).to_owned());
     }
+    if let Some(token) = stored(server, key) {
+        return Ok(token);
+    }
     timeout(within, look_up(server, key))
         .await
         .map_err(|_| "fetching jwt timed out".to_owned())?
@@ -181,7 +213,7 @@ impl Service for Answers {
     }
 }
 
-/// Asks all servers of the cluster for the account `key`. Those without it send an empty answer.
+/// Asks all other servers for the account `key`. Those without it send an empty answer.
 async fn look_up(server: &Arc<Server>, key: &str) -> Result<String, String> {
     let absent = || "account jwt not found".to_owned();
     let system = server.accounts.get(server.system_account()).ok_or_else(absent)?;
@@ -201,15 +233,20 @@ async fn look_up(server: &Arc<Server>, key: &str) -> Result<String, String> {
         });
         lane.flush();
     }
-    let mut left = others(server);
-    while left > 0 {
-        let answer = answers.recv().await.ok_or_else(absent)?;
+    let others = others(server);
+    let mut left = others.count;
+    loop {
+        let answer = match left {
+            0 if others.may_be_more => timeout(STRAGGLER_TIMEOUT, answers.recv()).await.ok().flatten(),
+            0 => None,
+            _ => answers.recv().await,
+        };
+        let answer = answer.ok_or_else(absent)?;
         if !answer.is_empty() {
             return String::from_utf8(answer).map_err(|_| absent());
         }
-        left -= 1;
+        left = left.saturating_sub(1);
     }
-    Err(absent())
 }
 
 /// Removes a subscription of the server when it is dropped.

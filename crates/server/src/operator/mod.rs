@@ -17,7 +17,6 @@ use natterjack_auth::jwt::{AccountClaims, Claims, OperatorClaims, Trust, decode,
 use natterjack_config::Settings;
 use natterjack_config::operator::{Resolver, Written, jetstream};
 use natterjack_config::options::AccountJetStream;
-use tokio::time::timeout;
 
 use crate::clock;
 use crate::configuration::read_bytes;
@@ -181,12 +180,18 @@ pub(crate) async fn end_imports(server: Arc<Server>) {
             changed.await;
             continue;
         };
-        let left = u64::try_from(next_s.saturating_sub(now_s)).unwrap_or(0);
-        if timeout(Duration::from_secs(left.saturating_add(1)), changed)
-            .await
-            .is_ok()
-        {
-            continue;
+        let expiry = async {
+            // The wall clock decides, which may lag behind the timer.
+            while clock::unix_s() < next_s {
+                let left_ns = next_s
+                    .saturating_mul(1_000_000_000)
+                    .saturating_sub(clock::wall().0);
+                clock::pause(Duration::from_nanos(left_ns.unsigned_abs())).await;
+            }
+        };
+        tokio::select! {
+            () = changed => continue,
+            () = expiry => {}
         }
         let _one_at_a_time = server.reloading.lock().await;
         if let Some(trust) = &server.live.load().trust {

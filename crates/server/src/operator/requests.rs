@@ -194,6 +194,16 @@ fn pack(folder: &Folder, theirs: &[u8]) -> Vec<Answer> {
     answers
 }
 
+/// Why a resolver with a folder does not store `claims`.
+fn validation_error(claims: &Claims<AccountClaims>) -> Option<String> {
+    let issues = claims.issues();
+    if issues.is_empty() {
+        claims.mapping_errors().into_iter().next()
+    } else {
+        Some(format!("validation errors: [{}]", issues.join(" ")))
+    }
+}
+
 /// Applies a new JWT, which must be of the account `key` if that is given.
 async fn update(
     server: &Arc<Server>,
@@ -209,19 +219,12 @@ async fn update(
     }
     let claims: Claims<AccountClaims> = match decode(token) {
         Ok(claims) => claims,
-        Err(error) => return outcome(server, key.unwrap_or("n/a"), failed, Some(&error.to_string())),
+        Err(error) => {
+            let named = key.filter(|_| folder.is_none() || is_cache);
+            return outcome(server, named.unwrap_or("n/a"), failed, Some(&error.to_string()));
+        }
     };
     let subject = claims.subject.as_str();
-    let issues = claims.issues();
-    if !issues.is_empty() {
-        let error = format!("validation errors: [{}]", issues.join(" "));
-        let message = if is_cache {
-            "jwt update cache validation failed"
-        } else {
-            "jwt validation failed"
-        };
-        return outcome(server, subject, message, Some(&error));
-    }
     // It becomes the name of a file.
     if !is_account(subject) {
         return outcome(server, subject, failed, Some("invalid public key"));
@@ -229,14 +232,33 @@ async fn update(
     if let Some(key) = key.filter(|key| *key != subject) {
         return outcome(server, key, failed, Some("subject does not match jwt content"));
     }
-    let is_known = server
-        .live
-        .load()
-        .trust
-        .as_ref()
-        .is_some_and(|trust| trust.tenant(subject).is_some());
-    if (folder.is_none() || is_cache) && !is_known {
+    let trust = server.live.load().trust.clone().unwrap_or_default();
+    let is_by_operator = trust
+        .operators()
+        .iter()
+        .any(|operator| operator.subject == claims.issuer);
+    if folder.is_some() && is_by_operator && !trust.has_issuer(&claims.issuer) {
+        return outcome(
+            server,
+            subject,
+            failed,
+            Some("operator requires issuer to be a signing key"),
+        );
+    }
+    if (folder.is_none() || is_cache) && trust.tenant(subject).is_none() {
         return outcome(server, subject, &format!("jwt update{cache} skipped"), None);
+    }
+    if folder.is_none() {
+        if trust.read(token).is_err() || claims.untimely(clock::unix_s()).is_some() {
+            return outcome(server, subject, failed, Some("account validation failed"));
+        }
+    } else if let Some(error) = validation_error(&claims) {
+        let message = if is_cache {
+            "jwt update cache validation failed"
+        } else {
+            "jwt validation failed"
+        };
+        return outcome(server, subject, message, Some(&error));
     }
     match change::update(server, &[(subject.to_owned(), token.to_owned())], folder).await {
         Ok(()) => {

@@ -1,7 +1,6 @@
 //! The accepting side of a raft channel: a gRPC server for one streaming call, in which the caller identifies itself first.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -31,14 +30,14 @@ use crate::unauthenticated::Slot;
 /// The server that has connected.
 #[derive(Debug)]
 pub(super) enum Caller {
-    /// It has logged in as a route or gateway.
+    /// It has logged in as a route or gateway, or came by a tunnel.
     LoggedIn(Identity),
     /// It came by the [legacy](super::legacy) entrance, and counts as unauthenticated until it is admitted.
     Legacy(Slot),
 }
 
-/// Serves the channel on `stream` until it ends.
-pub(super) async fn serve<S>(peers: Arc<Peers>, stream: S, address: SocketAddr, caller: Caller)
+/// Serves the channel on `stream` until it ends. `label` names the caller in the log.
+pub(super) async fn serve<S>(peers: Arc<Peers>, stream: S, label: String, caller: Caller)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -50,7 +49,7 @@ where
     let (opened, mut channels) = mpsc::channel(1);
     let greeter = Greeter {
         peers,
-        address,
+        label: label.clone(),
         identity,
         opened,
     };
@@ -64,17 +63,18 @@ where
         .keep_alive_interval(frames::PING)
         .keep_alive_timeout(ping_timeout);
     let connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let label = &label;
     let channel = async move {
         let opened = timeout(GREETING_MAX, channels.recv()).await;
         drop((channels, counted));
         match opened {
             Ok(Some(channel)) => Channel::run(channel).await,
-            _ => tracing::debug!("{address} - No raft channel was opened"),
+            _ => tracing::debug!("{label} - No raft channel was opened"),
         }
     };
     tokio::select! {
         ended = connection => if let Err(error) = ended {
-            tracing::debug!("{address} - Raft channel closed: {error}");
+            tracing::debug!("{label} - Raft channel closed: {error}");
         },
         () = channel => {}
     }
@@ -86,7 +86,7 @@ type Frames = BoxStream<'static, Result<Frame, Status>>;
 #[derive(Clone)]
 struct Greeter {
     peers: Arc<Peers>,
-    address: SocketAddr,
+    label: String,
     /// `None` at the legacy entrance.
     identity: Option<Identity>,
     opened: mpsc::Sender<Channel>,
@@ -140,9 +140,9 @@ impl StreamingService<Frame> for Open {
 
     fn call(&mut self, request: Request<Streaming<Frame>>) -> Self::Future {
         let Self(greeter, way) = self;
-        let address = greeter.address;
+        let label = greeter.label.clone();
         let log = move |status: &Status| {
-            tracing::debug!("{address} - Raft channel refused: {}", status.message());
+            tracing::debug!("{label} - Raft channel refused: {}", status.message());
         };
         let greeted = greeter.clone().greet(*way, request);
         greeted.map(move |greeted| greeted.inspect_err(log)).boxed()

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::paths::{Path, Paths};
 use super::session::Role;
 use super::upgrade::{Identity, Upgraded};
-use super::{GREETING_MAX, Peers, client, legacy};
+use super::{GREETING_MAX, Peers, client, legacy, tunnel};
 use crate::server_link::worded;
 use crate::{clock, gateway, route};
 
@@ -133,6 +133,10 @@ async fn open(peers: &Arc<Peers>, peer: ServerId, way: Way, path: &Path) -> io::
     let (link, identity) = match path {
         Path::Legacy { server, address } => {
             return Ok(legacy::open(peers, server, address, way).await?.run().boxed());
+        }
+        Path::Tunnel(leaf) => {
+            let channel = client::open(peers, tunnel::open(peers, leaf)?, leaf, way, Role::Dialled).await?;
+            return Ok(channel.run().boxed());
         }
         Path::Route { url, address } => {
             let (link, info) = route::channel::request(&server, connect(address).await?, url).await?;

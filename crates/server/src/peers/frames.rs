@@ -48,6 +48,9 @@ pub(super) struct Hello {
     pub(super) name: String,
     #[prost(string, repeated, tag = "7")]
     pub(super) tags: Vec<String>,
+    /// Whether it is a leaf node that has joined its hub's meta group.
+    #[prost(bool, tag = "8")]
+    pub(super) is_observer: bool,
 }
 
 /// A heartbeat of the server, four times a second and when the groups that it leads change.

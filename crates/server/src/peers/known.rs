@@ -237,6 +237,7 @@ impl Directory {
             has_jetstream: !known.beat.is_off,
             should_not_lead: known.beat.disk_full || known.beat.disk_hangs || known.beat.has_slow_link,
             level: known.hello.level,
+            is_observer: known.hello.is_observer,
             lost_hubs: known.beat.lost_hubs.iter().cloned().collect(),
         })
     }

@@ -100,8 +100,16 @@ async fn serve(peers: &Arc<Peers>, arrival: Arrival, needs_answer: bool) -> io::
     }
     let (caller, peers) = (Caller::Legacy(counted), Arc::clone(peers));
     match peers.legacy_tls() {
-        Some(tls) => accept::serve(peers, tls.accept_stream(stream).await?, address, caller).await,
-        None => accept::serve(peers, stream, address, caller).await,
+        Some(tls) => {
+            accept::serve(
+                peers,
+                tls.accept_stream(stream).await?,
+                address.to_string(),
+                caller,
+            )
+            .await
+        }
+        None => accept::serve(peers, stream, address.to_string(), caller).await,
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ mod round_trips;
 mod schedule;
 mod session;
 mod sessions;
+pub(crate) mod tunnel;
 pub(crate) mod upgrade;
 
 use std::collections::{BTreeSet, HashMap};
@@ -42,6 +43,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::AbortHandle;
 
+use crate::jetstream::Host as _;
+use crate::leaf::extension::Extension;
 use crate::listen::{self, Listener};
 use crate::route::{self, Cluster};
 use crate::server::Server;
@@ -151,6 +154,7 @@ pub(crate) struct Peers {
     link: Mutex<OwnLink>,
     directory: Mutex<Directory>,
     sessions: Mutex<Sessions>,
+    tunnels: Mutex<tunnel::Tunnels>,
     seats: Mutex<HashMap<u64, Arc<Seat>>>,
     handlers: Mutex<HashMap<u64, Arc<Handler>>>,
     /// The groups that are led from here.
@@ -182,27 +186,41 @@ pub(crate) struct Hosted {
     seat: Arc<Seat>,
 }
 
-/// Meets the other servers with JetStream, if this one has it and belongs to a cluster. Comes before JetStream is on.
+/// Meets the other servers with JetStream, if this one has it and belongs to a cluster or extends a hub. Comes before JetStream
+/// is on.
 ///
 /// # Errors
 /// A text for the log.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
-    let cluster = server.cluster.get().filter(|_| server.options.jetstream.enabled);
-    let Some(cluster) = cluster else { return Ok(()) };
-    take_small_pages();
-    let address = cluster.options.raft_address();
-    let listener = address.map(|(host, port)| listen_for(host, port)).transpose()?;
-    let own = Own {
+    if server.extends_hub() && server.options.server_name.is_empty() {
+        return Err("jetstream cluster requires `server_name` to be set".into());
+    }
+    let mut own = Own {
         name: server.name.clone(),
         server_id: server.id.clone(),
-        cluster: cluster.name(),
+        // A hub knows a leaf node without a cluster by its own name.
+        cluster: server.name.clone(),
         tags: server.options.tags.clone(),
-        host: cluster.options.raft_host.clone(),
-        election_timeout: Duration::from_nanos(cluster.options.election_timeout_ns),
+        ..Own::default()
     };
+    let mut listener = None;
+    match server.cluster.get() {
+        Some(cluster) => {
+            let address = cluster.options.raft_address();
+            listener = address.map(|(host, port)| listen_for(host, port)).transpose()?;
+            own.cluster = cluster.name();
+            own.host.clone_from(&cluster.options.raft_host);
+            own.election_timeout = Duration::from_nanos(cluster.options.election_timeout_ns);
+        }
+        None if !server.extends_hub() => return Ok(()),
+        None => {}
+    }
+    take_small_pages();
     let listening = listener.as_ref().map(|listener| listener.address);
-    let _first = server.peers.set(Peers::start(own, listening, Some(server)));
-    if let Some(listener) = listener {
+    let peers = Peers::start(own, listening, Some(server));
+    tunnel::start(server, &peers);
+    let _first = server.peers.set(peers);
+    if let Some((listener, cluster)) = listener.zip(server.cluster.get()) {
         tokio::spawn(route::accept(Arc::clone(server), Arc::clone(cluster), listener));
     }
     Ok(())
@@ -250,6 +268,7 @@ impl Peers {
             full: ArcSwap::default(),
             link: Mutex::default(),
             sessions: Mutex::default(),
+            tunnels: Mutex::default(),
             seats: Mutex::default(),
             handlers: Mutex::default(),
             leads: watch::Sender::new(Arc::default()),
@@ -285,6 +304,11 @@ impl Peers {
         self.me
     }
 
+    /// Name of this server's cluster.
+    pub(crate) fn cluster_name(&self) -> &str {
+        &self.own.cluster
+    }
+
     /// All servers heard of since the start, and this one, by number.
     pub(crate) fn all(&self) -> Vec<Peer> {
         let me = Peer {
@@ -298,6 +322,7 @@ impl Peers {
             should_not_lead: self.should_not_lead(),
             lost_hubs: self.lost_hubs(),
             level: LEVEL,
+            is_observer: self.extension_is(Extension::may_extend),
         };
         let mut all: Vec<_> = self.directory.lock().peers(self.now()).collect();
         all.push(me);
@@ -468,7 +493,13 @@ impl Peers {
             level: LEVEL,
             name: self.own.name.clone(),
             tags: self.own.tags.clone(),
+            is_observer: self.extension_is(Extension::is_extending),
         }
+    }
+
+    fn extension_is(&self, test: fn(&Extension) -> bool) -> bool {
+        let server = self.server.upgrade();
+        server.is_some_and(|server| server.leafnodes.get().is_some_and(|leafs| test(&leafs.extension)))
     }
 
     /// A heartbeat; with `tells` it has the groups that this server leads.

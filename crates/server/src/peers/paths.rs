@@ -22,14 +22,17 @@ pub(crate) enum Path {
     Gateway { url: RouteUrl, cluster: String },
     /// By the [legacy](super::legacy) entrance of `server`.
     Legacy { server: Identity, address: String },
+    /// Through a [tunnel](super::tunnel) to a leaf node.
+    Tunnel(Identity),
 }
 
 impl Path {
-    /// Host and port.
+    /// Host and port, or the name of a leaf node.
     pub(super) fn address(&self) -> String {
         match self {
             Self::Route { address, .. } | Self::Legacy { address, .. } => address.clone(),
             Self::Gateway { url, .. } => url.address(),
+            Self::Tunnel(server) => format!("leaf node {:?}", server.name),
         }
     }
 }
@@ -48,11 +51,12 @@ pub(super) struct Paths {
 
 impl Paths {
     /// Adds announced paths, the most likely one first. Some earlier ones stay, since a route by gossip may lack the credentials of
-    /// a configured one. A legacy entrance stays only if it is announced again.
+    /// a configured one. A path to one run of a server stays only if it is announced again.
     pub(super) fn update(&mut self, paths: Vec<Path>) {
         let mut spare = EARLIER_MAX;
         self.all.retain(|path| {
-            let is_kept = !paths.contains(path) && spare > 0 && !matches!(path, Path::Legacy { .. });
+            let is_of_one_run = matches!(path, Path::Legacy { .. } | Path::Tunnel(_));
+            let is_kept = !paths.contains(path) && spare > 0 && !is_of_one_run;
             spare -= usize::from(is_kept);
             is_kept || paths.contains(path)
         });

@@ -113,11 +113,8 @@ fn identity(name: &str) -> Identity {
 /// A connection to `to`, on which the server `login` has logged in.
 fn logged_in(to: &Arc<Peers>, login: &str) -> DuplexStream {
     let (ours, theirs) = duplex(1 << 20);
-    let (address, caller) = (
-        SocketAddr::from(([127, 0, 0, 1], 1)),
-        Caller::LoggedIn(identity(login)),
-    );
-    tokio::spawn(accept::serve(Arc::clone(to), theirs, address, caller));
+    let caller = Caller::LoggedIn(identity(login));
+    tokio::spawn(accept::serve(Arc::clone(to), theirs, login.to_owned(), caller));
     ours
 }
 

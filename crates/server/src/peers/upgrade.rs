@@ -109,14 +109,14 @@ pub(crate) async fn next_info(link: &mut ServerLink) -> io::Result<RouteInfo> {
 impl Peers {
     /// Serves `link`, on which `caller` has logged in as a route or gateway and asked for a raft channel.
     pub(crate) async fn serve(self: &Arc<Self>, link: ServerLink, caller: Identity) {
-        let (label, address) = (link.conn.label(), link.conn.address);
+        let label = link.conn.label();
         tracing::debug!("{label} - Raft channel of server {:?} accepted", caller.name);
         let mut confirmation = Vec::new();
         RouteInfo::new(self.own.server_id.clone(), self.own.name.clone()).encode(&mut confirmation);
         link.say(&confirmation);
         if let Ok((upgraded, stream)) = Upgraded::new(link) {
             let caller = accept::Caller::LoggedIn(caller);
-            let channel = accept::serve(Arc::clone(self), stream, address, caller);
+            let channel = accept::serve(Arc::clone(self), stream, label, caller);
             upgraded.guard(Box::pin(channel)).await;
         }
     }

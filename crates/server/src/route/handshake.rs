@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use natterjack_auth::Permissions;
-use natterjack_config::cluster::{Compression, RouteUrl};
+use natterjack_config::cluster::RouteUrl;
 use natterjack_proto::encode;
+use natterjack_proto::quote::quote;
 use natterjack_proto::route::{RouteConnect, RouteInfo, Scope};
 
 use super::dial;
@@ -15,8 +16,8 @@ use super::task::{Origin, Reached, Task};
 use crate::conn::CloseReason;
 use crate::gateway::replies;
 use crate::login::revalidate::admit_server;
-use crate::router::trace::announces_tracing;
-use crate::server_link::{Heard, Refused, level};
+use crate::remote::note_features;
+use crate::server_link::{Heard, Refused, level, say};
 
 /// Reads a CONNECT, and refuses clients and gateways.
 fn parse_connect(json: &[u8]) -> Result<RouteConnect, Refused> {
@@ -26,7 +27,7 @@ fn parse_connect(json: &[u8]) -> Result<RouteConnect, Refused> {
         return Err(Refused::saying(text, CloseReason::IncorrectPort));
     }
     if !connect.gateway.is_empty() {
-        let gateway = natterjack_proto::quote::quote(connect.gateway.as_bytes());
+        let gateway = quote(connect.gateway.as_bytes());
         let text = format!("Rejecting connection from gateway {gateway} on the Route port");
         return Err(Refused::saying(text, CloseReason::IncorrectPort));
     }
@@ -44,6 +45,7 @@ impl Task {
         let options = self.cluster.current();
         let mut connect = RouteConnect::new(self.server.id.clone(), self.cluster.name());
         connect.cluster_dynamic = options.name.is_empty();
+        connect.headers = !self.server.options.no_header_support;
         connect.tls_required = options.tls.is_some();
         let own = url.user.is_none();
         let user = if own { &options.user } else { &url.user };
@@ -92,7 +94,7 @@ impl Task {
                 tracing::error!("{} - Route Error '{text}'", self.link.conn.label());
                 Err(Refused::silently(CloseReason::ParseError))
             }
-            Heard::Info(_) | Heard::Other => Err(Refused::silently(CloseReason::ProtocolViolation)),
+            Heard::Info(_) | Heard::Other => Err(Refused::not_logged_in()),
         }
     }
 
@@ -109,10 +111,7 @@ impl Task {
     }
 
     fn other_cluster(&self, theirs: &str) -> Refused {
-        let (theirs, ours) = (
-            natterjack_proto::quote::quote(theirs.as_bytes()),
-            natterjack_proto::quote::quote(self.cluster.name().as_bytes()),
-        );
+        let (theirs, ours) = (quote(theirs.as_bytes()), quote(self.cluster.name().as_bytes()));
         Refused {
             text: Some(format!(
                 "Rejecting connection, cluster name {theirs} does not match {ours}"
@@ -132,6 +131,11 @@ impl Task {
         if !info.gateway.is_empty() {
             if let Some(gateways) = self.server.gateways.get() {
                 gateways.learn(&self.server, &info);
+            } else if let Some(route) = &self.route {
+                let (name, id) = (quote(info.gateway.as_bytes()), &route.remote_id);
+                tracing::error!(
+                    "Received information about gateway {name} from {id}, but gateway is not configured"
+                );
             }
             return Ok(());
         }
@@ -200,14 +204,13 @@ impl Task {
             own.encode(&mut line);
             self.link.say(&line);
         }
-        self.link.conn.set_supports_tracing(announces_tracing(info));
+        note_features(&self.server, &self.link.conn, info);
         let route = Arc::new(Route {
             conn: Arc::clone(&self.link.conn),
             remote_id: info.server_id.clone(),
             hash: replies::hash(&info.server_id),
             remote_name: info.server_name.clone(),
             slot,
-            compression: self.link.compression.unwrap_or(Compression::Off),
             is_solicited: matches!(self.origin, Origin::Dialled { .. }),
             is_configured: matches!(
                 self.origin,
@@ -220,19 +223,20 @@ impl Task {
             permissions: Some(self.cluster.permissions.load_full())
                 .filter(|own| **own != Permissions::default()),
         });
-        let added = self.cluster.add(&self.server, &route, info, pool, self.begun);
+        let added = if info.server_name == self.server.name {
+            Err(Surplus::SameName)
+        } else {
+            self.cluster.add(&self.server, &route, info, pool, self.begun)
+        };
         if added != Err(Surplus::SameName) {
             self.introduce_peer(info);
         }
         added.map_err(|surplus| self.refuse_surplus(surplus, info))?;
-        let id = natterjack_proto::quote::quote(info.server_id.as_bytes());
+        let id = quote(info.server_id.as_bytes());
         tracing::debug!("{} - Registering remote route {id}", self.link.conn.label());
         self.link.deadline = None;
         self.route = Some(route);
-        if matches!(self.origin, Origin::Dialled { .. }) {
-            // The PONG confirms that the other server has accepted this one.
-            self.link.say(encode::PING);
-        }
+        self.link.probe();
         Ok(())
     }
 
@@ -245,7 +249,12 @@ impl Task {
             }
             Surplus::Outdated => CloseReason::ClientClosed,
             Surplus::SameName => {
-                let name = natterjack_proto::quote::quote(info.server_name.as_bytes());
+                // If the server's machine has restarted, a write makes it reset the old routes.
+                let routes = self.cluster.routes();
+                for old in routes.iter().filter(|old| old.remote_name == info.server_name) {
+                    say(&old.conn, encode::PING);
+                }
+                let name = quote(info.server_name.as_bytes());
                 tracing::error!(
                     "{} - Remote server has a duplicate name: {name}",
                     self.link.conn.label()
@@ -276,7 +285,7 @@ impl Task {
             // A resolver may not have fetched a listed account yet.
             let is_listed = self.cluster.current().accounts.contains(name);
             if !is_listed && self.server.accounts.get(name).is_none() {
-                let name = natterjack_proto::quote::quote(name.as_bytes());
+                let name = quote(name.as_bytes());
                 return wrong(
                     format!("No route for account {name}"),
                     CloseReason::MissingAccount,

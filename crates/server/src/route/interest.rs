@@ -16,8 +16,9 @@ use crate::router::sub::{Sub, Target};
 
 /// Prefix of requests to a single server.
 const OF_SERVER: &[u8] = b"$SYS.";
-/// Requests that every server answers for itself, so that the system account's users hear all of them.
-const ANSWERED_BY_ALL: [&[u8]; 4] = [
+/// Requests that every server answers for itself, and reports that every server takes.
+const ANSWERED_BY_ALL: [&[u8]; 5] = [
+    b"$SYS.SERVER.",
     b"$SYS.REQ.SERVER.",
     b"$SYS.REQ.ACCOUNT.",
     b"$SYS.REQ.CLAIMS.",
@@ -167,10 +168,22 @@ impl Interest {
     /// Tells `route` everything, and from now on every change.
     pub(crate) fn attach(&self, route: &Arc<Route>) {
         let mut state = self.state.lock();
-        for (key, count) in state.counts.0.iter().filter(|(key, _)| self.is_announced(key)) {
+        self.announce_all(&state.counts, route);
+        state.routes.push(Arc::clone(route));
+    }
+
+    /// Sends the server `id` all interest again.
+    pub(super) fn repeat(&self, id: &str) {
+        let state = self.state.lock();
+        for route in state.routes.iter().filter(|route| route.remote_id == id) {
+            self.announce_all(&state.counts, route);
+        }
+    }
+
+    fn announce_all(&self, counts: &Counts, route: &Route) {
+        for (key, count) in counts.0.iter().filter(|(key, _)| self.is_announced(key)) {
             route.announce(&self.account, key, *count);
         }
-        state.routes.push(Arc::clone(route));
     }
 
     /// The connection to the server that other clusters call `hash`.

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use natterjack_auth::Permissions;
 use natterjack_auth::access::{Action, Party, decide};
-use natterjack_config::cluster::Compression;
 use natterjack_proto::route::{self, Sender};
 
 use super::members::Slot;
@@ -30,8 +29,6 @@ pub(crate) struct Route {
     pub(crate) remote_name: String,
     /// Which accounts it carries.
     pub(crate) slot: Slot,
-    /// How it is compressed.
-    pub(crate) compression: Compression,
     /// Whether this server opened it.
     pub(crate) is_solicited: bool,
     /// Whether the configuration names the other server.
@@ -111,10 +108,12 @@ impl Route {
     ) -> (Queued, bool) {
         let account = self.named(account);
         let sender = match message.via {
-            Via::Leaf(leaf) if !leaf.remote_cluster.is_empty() => Sender::LeafNode {
-                cluster: leaf.remote_cluster.as_bytes(),
-                account,
-            },
+            Via::Leaf(leaf) if !leaf.remote_cluster.is_empty() && message.crossed.is_none() => {
+                Sender::LeafNode {
+                    cluster: leaf.remote_cluster.as_bytes(),
+                    account,
+                }
+            }
             _ => Sender::Clients(account),
         };
         server_link::pass_on(&self.conn, sender, to, queues, message)

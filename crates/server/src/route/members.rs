@@ -109,11 +109,9 @@ impl<R: Clone> Members<R> {
                 replaces,
             });
         }
-        if self
-            .remotes
-            .values()
-            .any(|remote| remote.info.server_name == info.server_name)
-        {
+        // Replication knows servers by name. Any other may be back before its old routes have gone stale.
+        let is_twin = |other: &RouteInfo| other.server_name == info.server_name && !other.nj_raft.is_empty();
+        if !info.nj_raft.is_empty() && self.remotes.values().any(|remote| is_twin(&remote.info)) {
             return Err(Surplus::SameName);
         }
         let remote = Remote {
@@ -145,13 +143,10 @@ impl<R: Clone> Members<R> {
         last
     }
 
-    /// Replaces a server's `INFO`; returns `false` if it is not connected.
-    pub(crate) fn update(&mut self, info: &RouteInfo) -> bool {
-        let remote = self.remotes.get_mut(&info.server_id);
-        remote.is_some_and(|remote| {
-            remote.info.clone_from(info);
-            true
-        })
+    /// Replaces a server's `INFO` and returns the previous one; `None` if it is not connected.
+    pub(crate) fn update(&mut self, info: &RouteInfo) -> Option<RouteInfo> {
+        let remote = self.remotes.get_mut(&info.server_id)?;
+        Some(std::mem::replace(&mut remote.info, info.clone()))
     }
 
     /// Whether the server is connected.
@@ -283,11 +278,21 @@ mod tests {
             add(&mut members, "N1", 3, Slot::Pool(0), 2),
             Err(Surplus::Duplicate)
         );
-        let twin = RouteInfo::new("N2", "name-N1");
+    }
+
+    #[test]
+    fn only_replicating_servers_need_different_names() {
+        let mut members = members();
+        let mut add = |id: &str, raft: &str| {
+            let mut twin = RouteInfo::new(id, "twin");
+            twin.nj_raft = raft.into();
+            members.add(&twin, 3, Slot::Pool(0), 1, |_| true).map(drop)
+        };
         assert_eq!(
-            members.add(&twin, 3, Slot::Pool(0), 3, |_| true),
-            Err(Surplus::SameName)
+            (add("N1", ""), add("N2", ""), add("N3", "a:1")),
+            (Ok(()), Ok(()), Ok(()))
         );
+        assert_eq!(add("N4", "b:1"), Err(Surplus::SameName));
     }
 
     #[test]

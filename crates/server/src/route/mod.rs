@@ -9,6 +9,7 @@
 pub(crate) mod channel;
 mod dial;
 mod handshake;
+mod info;
 pub(crate) mod interest;
 pub(crate) mod link;
 pub(crate) mod members;
@@ -16,35 +17,34 @@ pub(crate) mod secure;
 mod task;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use natterjack_auth::Permissions;
 use natterjack_config::cluster::{self, Compression};
-use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_proto::route::RouteInfo;
 use natterjack_subject::names::nuid;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::account::Account;
 use crate::clock;
 use crate::conn::CloseReason;
 use crate::dial::TlsNames;
 use crate::listen;
+use crate::remote::warn_if_insecure;
 use crate::server::Server;
 use crate::server_link::say;
 use crate::tls::Endpoint;
+use info::gossip;
 use interest::Interest;
 use link::Route;
 use members::{Added, Members, Slot, Surplus};
 
 pub(crate) use dial::accept;
 
-/// Version of the protocol between servers.
-const PROTOCOL: i32 = 3;
 /// Most URLs kept for one server's clients.
 const CONNECT_URLS_MAX: usize = 1024;
 /// Age up to which a connection counts as made at the same time as another, nanoseconds.
@@ -116,6 +116,8 @@ pub(crate) struct Cluster {
     live: ArcSwap<Live>,
     /// Number of times that a reload has closed routes; counted before it lists them.
     reconnects: AtomicU64,
+    /// Changes when a generated name is replaced.
+    pub(crate) renamed: watch::Sender<()>,
     /// The permissions of routes; shared with accounts.
     permissions: Arc<ArcSwap<Permissions>>,
     /// Address of the route listener.
@@ -154,6 +156,7 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
     let cluster = Arc::new(Cluster {
         live: ArcSwap::from_pointee(Live::new(&options)),
         reconnects: AtomicU64::new(0),
+        renamed: watch::Sender::new(()),
         permissions: Arc::new(ArcSwap::from_pointee(permissions(&options))),
         options,
         name: Mutex::new(name),
@@ -194,11 +197,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let address = listener.address;
     let _first = cluster.listening.set(address);
     tracing::info!("Listening for route connections on {address}");
-    if cluster.options.tls.as_ref().is_some_and(|tls| tls.insecure) {
-        tracing::warn!(
-            "TLS certificate chain and hostname of solicited routes will not be verified. DO NOT USE IN PRODUCTION!"
-        );
-    }
+    warn_if_insecure("routes", &cluster.options.tls);
     tokio::spawn(accept(Arc::clone(server), Arc::clone(cluster), listener));
     for url in &cluster.options.routes {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
@@ -228,20 +227,27 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
         && before.compression == now.compression
         && before.options.pool_size == now.options.pool_size
         && before.options.accounts == now.options.accounts;
+    let mut but_routes = (*before.options).clone();
+    but_routes.routes.clone_from(&fresh.routes);
+    if but_routes != *fresh {
+        tracing::info!("Reloaded: cluster");
+    }
+    if before.routes != now.routes {
+        tracing::info!("Reloaded: cluster routes");
+    }
     if !is_same {
         cluster.permissions.store(Arc::new(permissions));
         cluster.members.lock().dedicate(dedicated(server, fresh));
-        tracing::info!("Reloaded: cluster");
         for route in cluster.end_handshakes() {
             // The other server drops its state and gets the new interest.
             route.conn.close(CloseReason::ClientClosed);
         }
     }
-    if before.options.user != fresh.user || before.options.password != fresh.password {
-        tracing::info!("Reloaded: cluster authorization");
-        if let Some(peers) = server.peers.get() {
-            peers.close_legacy_channels();
-        }
+    warn_if_insecure("routes", &fresh.tls);
+    if (before.options.user != fresh.user || before.options.password != fresh.password)
+        && let Some(peers) = server.peers.get()
+    {
+        peers.close_legacy_channels();
     }
     for url in now.routes.iter().filter(|url| !before.routes.contains(url)) {
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
@@ -376,54 +382,6 @@ impl Cluster {
         urls.into_iter().take(CONNECT_URLS_MAX).collect()
     }
 
-    /// This server's INFO for another one, which reaches it at `local`. The caller names `pool_size`, since a handshake
-    /// keeps to one size during a reload.
-    fn info(&self, server: &Server, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
-        let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
-        let (name, options) = (self.name.lock().clone(), self.current());
-        info.version = NATS_SERVER_VERSION.into();
-        info.proto = PROTOCOL;
-        let listening = self.listening.get();
-        let host = |ip: IpAddr| match local {
-            // A server that listens on all addresses announces the one that was used.
-            Some(local) if ip.is_unspecified() => local.ip().to_string(),
-            _ => ip.to_string(),
-        };
-        info.host = listening.map_or_else(String::new, |address| host(address.ip()));
-        info.port = listening.map_or(0, SocketAddr::port);
-        if let Some(advertised) = cluster::RouteUrl::parse(&options.advertise) {
-            (info.host, info.port) = (advertised.host, advertised.port);
-        }
-        info.nj_first = true;
-        info.nj_trace = true;
-        if let Some(peers) = server.peers.get() {
-            info.nj_raft = peers.advertised(&info.host, info.port);
-            info.nj_raft_channels = true;
-        }
-        info.auth_required = options.user.is_some();
-        info.tls_required = self.options.tls.is_some();
-        info.max_payload =
-            i64::try_from(server.live.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
-        info.cluster = name.text;
-        info.cluster_dynamic = name.is_dynamic;
-        info.compression = self.compression().name().into();
-        (info.lnoc, info.lnocu) = (true, true);
-        info.route_pool_size = i64::try_from(pool_size).unwrap_or(0);
-        info.nj_accounts.clone_from(&options.accounts);
-        if !options.no_advertise {
-            info.connect_urls = server.own_connect_urls(local);
-            info.ws_connect_urls = server.own_websocket_urls(local);
-        }
-        if let Some(gateways) = server.gateways.get() {
-            info.gateway_url = gateways.url(local);
-        }
-        if let Some(leafs) = server.leafnodes.get() {
-            info.leafnode_urls.extend(leafs.url(local));
-        }
-        info.ldm = server.lame_duck.load(Ordering::Relaxed);
-        info
-    }
-
     /// Configured compression of routes.
     fn compression(&self) -> Compression {
         self.live.load().compression
@@ -439,6 +397,7 @@ impl Cluster {
             tracing::info!("Cluster name updated to {theirs}");
             theirs.clone_into(&mut name.text);
             name.is_dynamic = is_dynamic;
+            self.renamed.send_replace(());
             return true;
         }
         // The other server adopts this name.
@@ -525,9 +484,24 @@ impl Cluster {
 
     /// Updates the INFO of a connected server.
     fn update(&self, server: &Arc<Server>, info: &RouteInfo) {
-        if self.members.lock().update(info) {
-            server.tell_clients();
+        let Some(before) = self.members.lock().update(info) else {
+            return;
+        };
+        if before.export != info.export {
+            // nats-server keeps its routes at a reload, and has discarded the interest that it did not export until then.
+            let accounts = server.accounts.all();
+            for interest in accounts.iter().filter_map(|account| account.interest.get()) {
+                interest.repeat(&info.server_id);
+            }
         }
+        server.tell_clients();
+    }
+
+    /// The last INFO of the connected server `id`.
+    pub(crate) fn info_of(&self, id: &str) -> Option<RouteInfo> {
+        let members = self.members.lock();
+        let mut infos = members.remotes().map(|remote| &remote.info);
+        infos.find(|info| info.server_id == id).cloned()
     }
 
     /// Announces to all servers that this one will stop.
@@ -546,36 +520,6 @@ impl Cluster {
             .filter_map(|remote| remote.routes().next())
         {
             say(&route.conn, line);
-        }
-    }
-}
-
-/// Announces the server of `info`, which `route` connected, to all others, so that they connect to it too: for
-/// `account` alone, unless that is empty.
-fn gossip(members: &Members<Arc<Route>>, info: &RouteInfo, route: &Route, account: &str) {
-    let mut told = info.clone();
-    told.nonce.clear();
-    told.route_pool_idx = 0;
-    account.clone_into(&mut told.route_account);
-    told.gossip_mode = natterjack_proto::route::Gossip::Disabled.code().into();
-    let host = match info.host.as_str() {
-        "" | "0.0.0.0" | "::" => route.conn.address.ip().to_string(),
-        host => host.to_owned(),
-    };
-    let host = if host.contains(':') {
-        format!("[{host}]")
-    } else {
-        host
-    };
-    told.ip = format!("nats-route://{host}:{}/", info.port);
-    let mut line = Vec::new();
-    told.encode(&mut line);
-    for other in members
-        .remotes()
-        .filter(|remote| remote.info.server_id != info.server_id)
-    {
-        if let Some(route) = other.routes().next() {
-            say(&route.conn, &line);
         }
     }
 }

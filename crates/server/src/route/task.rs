@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use natterjack_auth::access::Action;
-use natterjack_config::cluster::RouteUrl;
+use natterjack_config::cluster::{PING_INTERVAL_NS_MAX, RouteUrl};
 use natterjack_proto::encode;
 use natterjack_proto::route::{Forwarded, Interest, RouteOp};
 use tokio::net::TcpStream;
@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::link::{RemoteSub, Route};
 use super::members::Slot;
 use super::{Begun, Cluster};
+use crate::account::uncounted::is_counted_on_route;
 use crate::conn::{CloseReason, Kind};
 use crate::remote::{self, Lanes, RemoteSubs, opened};
 use crate::router::lane::Lane;
@@ -97,7 +98,7 @@ pub(super) async fn serve(
         }
     }
     task.leave();
-    task.link.finish().await;
+    task.link.finish(&task.server).await;
 }
 
 /// Name of the account of a line, or of the dedicated connection.
@@ -154,6 +155,11 @@ impl Task {
     ) -> Self {
         let options = cluster.current();
         let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
+        // An interval that the cluster leaves at its upper limit follows a shorter one of the server.
+        let interval_ns = match options.ping_interval_ns {
+            PING_INTERVAL_NS_MAX => server.options.limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
+            own => own,
+        };
         let waited_ns = match origin {
             Origin::Accepted { at_ns, .. } => clock::mono().saturating_sub(at_ns),
             Origin::Dialled { .. } => 0,
@@ -163,7 +169,7 @@ impl Task {
             stream,
             address,
             Kind::Route,
-            options.ping_interval_ns,
+            interval_ns,
             ping_max,
             options.auth_timeout_ns.saturating_sub(waited_ns),
         );
@@ -224,13 +230,15 @@ impl Task {
                 origin: interest.origin.map(Into::into),
             },
         );
-        if self.subs.add(key, account, sub) {
+        if self.subs.add(key, account, sub) && is_counted_on_route(interest.subject) {
             route.subscriptions.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     fn on_interest_gone(&mut self, interest: &Interest<'_>) {
-        if let (true, Some(route)) = (self.subs.end(&line_of(interest)), &self.route) {
+        if let (true, Some(route)) = (self.subs.end(&line_of(interest)), &self.route)
+            && is_counted_on_route(interest.subject)
+        {
             route.subscriptions.fetch_sub(1, Ordering::Relaxed);
         }
     }

@@ -1,30 +1,28 @@
 //! Messages between accounts: requests by service imports, their answers, and messages by stream imports. Each
 //! continues on a lane of the other account, which this one holds.
 
-use std::borrow::Cow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use natterjack_auth::account::Responses;
 use natterjack_jsapi::advisory::ClientInfo;
-use natterjack_jsapi::json;
 use natterjack_proto::headers::{self, Headers};
 
-use super::lane::Lane;
+use super::Encoded;
+use super::imported_copy::ImportedCopy;
+use super::lane::{Lane, Mapped};
 use super::latency::{self, Timed};
-use super::message::Routed;
+use super::message::{Routed, Via};
+use super::request_info::{asker, request_info, with_asker};
 use super::sub::{Sub, SubRef, Target};
-use super::trace::{self, Crossing};
-use super::{Encoded, Peer};
+use super::trace::Crossing;
 use crate::account::Account;
 use crate::account::answers::Expected;
 use crate::account::imports::{Service, Stream};
-use crate::server::Server;
-use crate::system;
+use crate::mqtt;
 
 /// Header that describes the requester to a service.
-const ASKER: &str = "Nats-Request-Info";
+pub(crate) const ASKER: &str = "Nats-Request-Info";
 /// Prefix of ack subjects, which have their own import.
 const ACK: &[u8] = b"$JS.ACK.";
 /// Most imports that a message may pass.
@@ -132,43 +130,6 @@ fn wants_answer(reply: Option<&[u8]>) -> Option<&[u8]> {
     reply.filter(|reply| !reply.is_empty())
 }
 
-/// Headers and payload with a field for the requester, and the trace destination if there is one; also the length of
-/// the headers.
-fn with_asker(message: &Routed<'_>, asker: &ClientInfo, traces: Option<&[u8]>) -> (usize, Vec<u8>) {
-    let mut body = Vec::with_capacity(message.body.len() + 128);
-    let is_replaced =
-        |name: &[u8]| name == ASKER.as_bytes() || (traces.is_some() && name == trace::DEST.as_bytes());
-    Headers::new(message.headers()).copy_without(&mut body, is_replaced);
-    headers::push(&mut body, ASKER, &json::to_vec(asker));
-    if let Some(traces) = traces {
-        headers::push(&mut body, trace::DEST, traces);
-    }
-    headers::finish(&mut body);
-    let headers_len = body.len();
-    body.extend_from_slice(message.payload());
-    (headers_len, body)
-}
-
-/// Describes the requester: the account, and the client if the import shares it.
-fn asker(server: &Server, account: &Account, message: &Routed<'_>, service: &Service) -> ClientInfo {
-    let is_system = *service.exporter.name == *server.system_account();
-    let mut asker = ClientInfo {
-        acc: account.name.to_string(),
-        ..ClientInfo::default()
-    };
-    if let Some(conn) = message.from {
-        if service.import.share {
-            asker = system::client_info(conn);
-        }
-        asker.rtt = conn.round_trip_ns.load(Ordering::Relaxed);
-    }
-    if service.import.share || is_system {
-        asker.server.clone_from(&server.name);
-        asker.cluster = server.cluster_name();
-    }
-    asker
-}
-
 impl Lane {
     /// Runs `route` in `account`. If that must wait for a slow receiver, this lane does.
     pub(super) fn in_account<T>(&mut self, account: &Arc<Account>, route: impl FnOnce(&mut Self) -> T) -> T {
@@ -232,8 +193,11 @@ impl Lane {
         let import = &service.import;
         let there = import.target(to);
         let mappings = service.exporter.mappings();
-        let mapped = mappings.and_then(|mappings| self.map(&mappings, &there));
-        let there = mapped.map_or(there, Cow::Owned);
+        let mapped = mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, &there));
+        // The import's own transform may leave nothing of the subject.
+        let Some(there) = mapped.subject(there).filter(|there| !there.is_empty()) else {
+            return true;
+        };
         let before = message.crossed;
         let first = before.and_then(|crossed| crossed.asker);
         let asker = match first {
@@ -247,7 +211,8 @@ impl Lane {
         if matches!(crossing, Crossing::Stopped) {
             return false;
         }
-        let (headers_len, body) = with_asker(message, &asker, crossing.dest());
+        let info = request_info(&self.server, &asker, message.from.map(Arc::as_ref));
+        let (headers_len, body) = with_asker(message, &info, crossing.dest());
         let reply = self.expect(service, message, &asker);
         let mut crossed = ImportPath {
             service: Some(service),
@@ -278,7 +243,10 @@ impl Lane {
             crossed: Some(&crossed),
             is_on_behalf: false,
         };
-        let taken = self.in_account(&service.exporter, |lane| lane.route_to(&there, None, &request));
+        let taken = self.in_account(&service.exporter, |lane| {
+            mqtt::store_imported(lane, &there, &request);
+            lane.route_to(&there, None, &request)
+        });
         if let (false, Some(reply)) = (taken, &reply)
             && let Some(timed) = service.exporter.answers.forget(reply)
         {
@@ -351,6 +319,8 @@ impl Lane {
             reply: reply.as_deref(),
             far_reply: None,
             groups: None,
+            // In the requester's account the reply is a new message, which all other servers may get.
+            via: Via::Here,
             crossed: Some(&crossed),
             ..*message
         };
@@ -364,10 +334,19 @@ impl Lane {
             }
         }
         if let Some(mut timed) = expected.timed {
-            if let Some(conn) = message.from {
+            // The requester has stopped waiting.
+            let is_given_up = timed.is_heard && !taken;
+            if let Some(conn) = message.from.filter(|_| !is_given_up) {
                 timed.responder = Some(latency::responder(&self.server, conn));
             }
-            timed.tell(self, latency::OK);
+            timed.tell(
+                self,
+                if is_given_up {
+                    latency::GIVEN_UP
+                } else {
+                    latency::OK
+                },
+            );
         }
         taken || message.from.is_some()
     }
@@ -419,12 +398,19 @@ impl Lane {
             Target::Service(service) => service.on_message(&heard, self),
             Target::Mqtt(client) => self.hand_to_mqtt(of, client, &heard, subject),
             Target::Leaf(remote) => {
+                // In another account it may return to the leaf node that sent it.
+                let via = match heard.via {
+                    Via::Route { .. } => Via::Route { origin: None },
+                    _ => Via::Here,
+                };
+                let heard = Routed { via, ..heard };
                 remote.leaf.takes(subject, of.queue.as_deref(), &heard) && {
-                    let mut queues = of.queue.as_deref().unwrap_or_default().to_vec();
-                    if !queues.is_empty() {
-                        queues.push(b' ');
+                    let at = ImportedCopy::place(&mut encoded.imported, stream, &remote.leaf);
+                    encoded.imported[at].add(of.queue.as_deref());
+                    if self.trace.is_some() {
+                        // Only here does the message have the trace headers for the importing account.
+                        encoded.imported[at].send(self, to, message);
                     }
-                    self.pass_on(subject, &Peer::Leaf(Arc::clone(&remote.leaf)), &queues, &heard);
                     true
                 }
             }

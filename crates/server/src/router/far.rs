@@ -3,10 +3,12 @@
 
 use bytes::Bytes;
 use natterjack_proto::route::Forwarded;
+use natterjack_subject::sublist::MatchSet;
 
 use super::Peer;
 use super::lane::Lane;
 use super::message::{Routed, Via};
+use super::sub::{SubRef, Target};
 use super::trace::Link;
 use crate::clock;
 use crate::gateway::interest::asks_cluster;
@@ -27,6 +29,9 @@ impl Lane {
         via: Via<'_>,
     ) {
         let mut routed = routed(message, shared, via);
+        if routed.is_from_route() {
+            self.from_routes.add(message.body.len());
+        }
         self.note_asker(&mut routed);
         self.route_inbound(link, message.subject, message.subject, &routed);
     }
@@ -43,7 +48,12 @@ impl Lane {
 
     /// Delivers the answer `message` to a requester in another cluster, if `to` is such a reply subject; returns
     /// whether there was one.
-    pub(super) fn answer_far(&mut self, to: &[u8], message: &Routed<'_>) -> Option<bool> {
+    pub(super) fn answer_far(
+        &mut self,
+        to: &[u8],
+        found: &MatchSet<SubRef>,
+        message: &Routed<'_>,
+    ) -> Option<bool> {
         let is_far = to.starts_with(PREFIX);
         let known;
         let far = if is_far {
@@ -61,6 +71,19 @@ impl Lane {
                 return Some(self.answer_here(to, far, origin, is_here, message));
             }
             if let Some(gateway) = gateways.to_cluster(origin.cluster) {
+                if !is_far {
+                    // Subscribers outside the requester's cluster get the answer under its own subject.
+                    let is_elsewhere = |sub: &&SubRef| match &sub.0.target {
+                        Target::Gateway(remote) => remote.gateway.cluster != gateway.cluster,
+                        _ => true,
+                    };
+                    self.deliver(
+                        to,
+                        found.plain.iter().filter(is_elsewhere),
+                        std::iter::empty(),
+                        message,
+                    );
+                }
                 self.pass_on(far, &Peer::Gateway(gateway), b"", &message.renamed(to, far));
                 return Some(true);
             }
@@ -88,6 +111,12 @@ impl Lane {
         // The requester is a client of this server, or has moved to another one.
         let answer = Routed {
             groups: None,
+            // A routed gateway reply reaches only this server, so it must be forwarded to the rest of the cluster.
+            via: if message.is_from_route() {
+                Via::Gateway
+            } else {
+                message.via
+            },
             ..message.renamed(to, origin.reply)
         };
         self.route_once_to(origin.reply, &answer)
@@ -95,8 +124,12 @@ impl Lane {
 
     /// Cluster of the sender of `message`, if it is another known one.
     pub(crate) fn cluster_of(&self, message: &Routed<'_>) -> Option<String> {
-        let origin = Origin::parse(message.far_reply?)?;
-        self.server.gateways.get()?.called(origin.cluster)
+        match (message.far_reply, message.via) {
+            (Some(reply), _) => self.server.gateways.get()?.called(Origin::parse(reply)?.cluster),
+            (None, Via::Leaf(leaf)) => Some(leaf.remote_cluster.clone()),
+            (None, Via::Route { origin }) => origin.map(|name| String::from_utf8_lossy(name).into_owned()),
+            (None, Via::Here | Via::Gateway) => None,
+        }
     }
 
     /// Whether a request on `to` is for the meta group, and `gateway` leads to a cluster with another one. Requests that name the account
@@ -148,7 +181,7 @@ impl Lane {
 
 impl<'a> Routed<'a> {
     /// The message with the subject `new` instead of `old`; a consumer's delivery keeps its own.
-    pub(super) fn renamed(&self, old: &[u8], new: &'a [u8]) -> Self {
+    pub(crate) fn renamed(&self, old: &[u8], new: &'a [u8]) -> Self {
         let subject = if *self.subject == *old { new } else { self.subject };
         Self { subject, ..*self }
     }

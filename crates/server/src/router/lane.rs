@@ -1,6 +1,7 @@
 //! A task's state for routing: connections to flush, cached subscribers, and counters. A lane belongs to one task and
 //! one account, and never waits.
 
+use std::borrow::Cow;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -41,6 +42,28 @@ impl Count {
     }
 }
 
+/// Outcome of the mappings for a message.
+#[derive(Debug)]
+pub(crate) enum Mapped {
+    /// No mapping applies.
+    Unchanged,
+    /// It gets this subject.
+    To(Vec<u8>),
+    /// It is discarded.
+    Dropped,
+}
+
+impl Mapped {
+    /// The subject of a message that was sent to `original`; `None` if it is dropped.
+    pub(crate) fn subject(self, original: Cow<'_, [u8]>) -> Option<Cow<'_, [u8]>> {
+        match self {
+            Self::Unchanged => Some(original),
+            Self::To(subject) => Some(Cow::Owned(subject)),
+            Self::Dropped => None,
+        }
+    }
+}
+
 /// State that a routing task keeps between messages.
 #[derive(Debug)]
 pub(crate) struct Lane {
@@ -70,24 +93,36 @@ pub(crate) struct Lane {
     pub(super) onward: Vec<RemoteReceiver>,
     /// Delivered to clients.
     pub(crate) sent: Count,
+    /// Sent and received over routes since the last flush.
+    pub(super) to_routes: Count,
+    pub(super) from_routes: Count,
     /// Received from clients.
     pub(crate) received: Count,
     random: u64,
 }
 
 impl Lane {
-    /// Applies the mappings of the lane's account to `subject`; `None` if none applies.
-    pub(crate) fn mapped(&mut self, subject: &[u8]) -> Option<Vec<u8>> {
-        let mappings = self.account.mappings()?;
-        self.map(&mappings, subject)
+    /// Applies the mappings of the lane's account to `subject`.
+    pub(crate) fn mapped(&mut self, subject: &[u8]) -> Mapped {
+        let mappings = self.account.mappings();
+        mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, subject))
     }
 
     /// Applies the first of `mappings` that matches `subject`, with the destinations for this server's cluster.
-    pub(crate) fn map(&mut self, mappings: &[Mapping], subject: &[u8]) -> Option<Vec<u8>> {
-        let mapping = mappings.iter().find(|mapping| mapping.matches(subject))?;
+    pub(crate) fn map(&mut self, mappings: &[Mapping], subject: &[u8]) -> Mapped {
+        let Some(mapping) = mappings.iter().find(|mapping| mapping.matches(subject)) else {
+            return Mapped::Unchanged;
+        };
         // The name takes a lock and a copy.
         let cluster = mapping.names_clusters().then(|| self.server.cluster_name());
-        mapping.apply(subject, &cluster.unwrap_or_default(), &mut || self.random())
+        let cluster = cluster.unwrap_or_default();
+        match mapping.apply(subject, &cluster, &mut || self.random()) {
+            // A function such as `split` may leave nothing of the subject.
+            Some(to) if to.is_empty() => Mapped::Dropped,
+            Some(to) => Mapped::To(to),
+            None if mapping.drops_rest(&cluster) => Mapped::Dropped,
+            None => Mapped::Unchanged,
+        }
     }
 
     /// A lane into `account`.
@@ -109,6 +144,8 @@ impl Lane {
             tail: Vec::new(),
             onward: Vec::new(),
             sent: Count::default(),
+            to_routes: Count::default(),
+            from_routes: Count::default(),
             received: Count::default(),
             random: rand::random::<u64>() | 1,
         }
@@ -205,6 +242,14 @@ impl Lane {
             let sent = std::mem::take(&mut self.sent);
             self.server.counters.sent.add(sent);
             self.account.sent.add(sent);
+        }
+        if self.to_routes.messages > 0 {
+            self.account.to_routes.add(std::mem::take(&mut self.to_routes));
+        }
+        if self.from_routes.messages > 0 {
+            self.account
+                .from_routes
+                .add(std::mem::take(&mut self.from_routes));
         }
         if self.received.messages > 0 {
             let received = std::mem::take(&mut self.received);

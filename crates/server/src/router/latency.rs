@@ -94,6 +94,13 @@ fn canonical(name: &str) -> String {
     name.chars().map(letter).collect()
 }
 
+/// Whether a trace context of four parts has the lowest bit of the last one, its flags, set.
+fn is_sampled(context: &str, separator: char) -> bool {
+    let flags = context.splitn(4, separator).nth(3);
+    let flags = flags.and_then(|flags| u8::from_str_radix(flags, 16).ok());
+    flags.is_some_and(|flags| flags & 1 == 1)
+}
+
 /// Fields that request timing in a traced message, as in nats-server's `shouldSample`; `None` if there are none.
 fn traced(block: &[u8]) -> Option<Fields> {
     let mut fields = Fields::new();
@@ -106,9 +113,7 @@ fn traced(block: &[u8]) -> Option<Fields> {
     }
     let first = |name: &str| fields.get(name).and_then(|values| values.first()).cloned();
     let prefixes: &[&str] = if let Some(id) = first("Uber-Trace-Id") {
-        let flags = id.split(':').nth(3)?;
-        let is_sampled = flags.len() <= 2 && u8::from_str_radix(flags, 16).is_ok_and(|flags| flags & 1 == 1);
-        is_sampled.then_some(&["Uber-Trace-Id", "Uberctx-"])?
+        is_sampled(&id, ':').then_some(&["Uber-Trace-Id", "Uberctx-"])?
     } else if let Some(sampled) = first("X-B3-Sampled") {
         (sampled != "0").then_some(&["X-B3-"])?
     } else if fields.contains_key("X-B3-Traceid") {
@@ -118,9 +123,7 @@ fn traced(block: &[u8]) -> Option<Fields> {
         let is_denied = tokens.get(2) == Some(&"0") || tokens == ["0"];
         (!is_denied).then_some(&["B3"])?
     } else {
-        let parent = first("Traceparent")?;
-        let is_sampled = parent.split('-').count() == 4 && parent.ends_with("-01");
-        is_sampled.then_some(&["Traceparent", "Tracestate"])?
+        is_sampled(&first("Traceparent")?, '-').then_some(&["Traceparent", "Tracestate"])?
     };
     fields.retain(|name, _| prefixes.iter().any(|prefix| name.starts_with(prefix)));
     Some(fields)

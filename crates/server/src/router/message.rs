@@ -70,14 +70,14 @@ impl<'a> Routed<'a> {
         matches!(self.via, Via::Route { .. } | Via::Gateway)
     }
 
-    /// Whether it came from a leaf node of the cluster `origin`, which does not get its own messages.
+    /// Whether it came from a leaf node of the cluster `origin`, which does not get its own messages in the same account.
     pub(crate) fn is_of(&self, origin: Option<&[u8]>) -> bool {
         let from = match self.via {
             Via::Here | Via::Gateway => None,
             Via::Route { origin } => origin,
             Via::Leaf(leaf) => Some(leaf.remote_cluster.as_bytes()),
         };
-        origin.is_some_and(|origin| !origin.is_empty() && from == Some(origin))
+        self.crossed.is_none() && origin.is_some_and(|origin| !origin.is_empty() && from == Some(origin))
     }
 
     /// Whether other servers of the cluster may get it. Not if it came by a route, since all servers are connected, nor

@@ -3,10 +3,12 @@
 pub(crate) mod across;
 pub(crate) mod deferred;
 mod far;
+mod imported_copy;
 pub(crate) mod lane;
 pub(crate) mod latency;
 pub(crate) mod message;
 mod redirect;
+mod request_info;
 pub(crate) mod sub;
 pub(crate) mod trace;
 
@@ -25,6 +27,7 @@ use crate::leaf::link::Leaf;
 use crate::mqtt::Subscriber;
 use crate::route::link::Route;
 use across::Renamed;
+use imported_copy::ImportedCopy;
 use lane::Lane;
 use message::Routed;
 use sub::{Sub, SubRef, Target};
@@ -43,6 +46,8 @@ struct Encoded {
     onward: Vec<RemoteReceiver>,
     /// The message under an import's subject.
     renamed: Option<Box<Renamed>>,
+    /// Leaf nodes that get it through a stream import.
+    imported: Vec<ImportedCopy>,
 }
 
 /// Another server, by its connection.
@@ -157,12 +162,29 @@ impl Lane {
         group: Option<&[u8]>,
         message: &Routed<'_>,
     ) -> bool {
-        if let Some(taken) = self.answer_far(to, message) {
+        if let Some(taken) = self.answer_far(to, found, message) {
             return taken;
         }
         if found.is_empty() {
             return false;
         }
+        let plain = if group.is_none() { &found.plain[..] } else { &[] };
+        let queues = found.queues.iter().filter(|queue| {
+            let is_served = message.groups.is_none_or(|groups| groups.contains(&queue.name));
+            is_served && group.is_none_or(|group| *group == *queue.name)
+        });
+        self.deliver(to, plain.iter(), queues, message)
+    }
+
+    /// Delivers `message` to each of `plain` and to one member of each of `queues`. Other servers get it once.
+    #[inline]
+    fn deliver<'s>(
+        &mut self,
+        to: &[u8],
+        plain: impl Iterator<Item = &'s SubRef>,
+        queues: impl Iterator<Item = &'s QueueMatch<SubRef>>,
+        message: &Routed<'_>,
+    ) -> bool {
         let mut encoded = Encoded {
             head: std::mem::take(&mut self.head),
             tail: std::mem::take(&mut self.tail),
@@ -170,16 +192,11 @@ impl Lane {
             ..Encoded::default()
         };
         let mut taken = false;
-        if group.is_none() {
-            for sub in &found.plain {
-                taken |= self.hand(&sub.0, message, to, &mut encoded);
-            }
+        for sub in plain {
+            taken |= self.hand(&sub.0, message, to, &mut encoded);
         }
-        for queue in &found.queues {
-            let is_served = message.groups.is_none_or(|groups| groups.contains(&queue.name));
-            if is_served && group.is_none_or(|g| *g == *queue.name) {
-                taken |= self.hand_to_queue(queue, message, to, &mut encoded);
-            }
+        for queue in queues {
+            taken |= self.hand_to_queue(queue, message, to, &mut encoded);
         }
         if !encoded.onward.is_empty() {
             if self.trace.is_some() {
@@ -191,6 +208,9 @@ impl Lane {
             for onward in encoded.onward.drain(..) {
                 self.pass_on(to, &onward.peer, &onward.queues, message);
             }
+        }
+        for copy in &mut encoded.imported {
+            copy.send(self, to, message);
         }
         self.onward = encoded.onward;
         self.head = encoded.head;
@@ -205,7 +225,10 @@ impl Lane {
         }
         let conn = peer.conn();
         let (queued, stall) = match peer {
-            Peer::Route(route) => route.pass_on(&self.account.name, to, queues, message),
+            Peer::Route(route) => {
+                self.to_routes.add(message.body.len());
+                route.pass_on(&self.account.name, to, queues, message)
+            }
             Peer::Leaf(leaf) => leaf.pass_on(to, queues, message),
             Peer::Gateway(gateway) => self.pass_to_cluster(gateway, to, queues, message),
         };
@@ -264,9 +287,18 @@ impl Lane {
             return below(queue.members.len());
         }
         let is_for_routes = message.is_for_routes();
-        let weight = |member: &SubRef| match &member.0.target {
+        let near = |member: &SubRef| match &member.0.target {
             Target::Route(_) if !is_for_routes => 0,
             _ => member.0.weight(),
+        };
+        let has_near = queue.members.iter().any(|member| near(member) > 0);
+        let weight = |member: &SubRef| match &member.0.target {
+            _ if has_near => near(member),
+            Target::Route(remote) if is_for_routes => remote.weight.load(Ordering::Relaxed),
+            Target::Leaf(remote) if !message.is_of(Some(remote.leaf.remote_cluster.as_bytes())) => {
+                remote.weight.load(Ordering::Relaxed)
+            }
+            _ => 0,
         };
         let total: usize = queue.members.iter().map(weight).sum();
         if total == 0 {

@@ -42,7 +42,7 @@ fn client(conn: &Conn) -> ClientInfo {
 }
 
 /// `client` as JSON, with the fields of its JWT.
-fn with_token(client: &ClientInfo, conn: &Conn) -> Value {
+pub(crate) fn with_token(client: &ClientInfo, conn: &Conn) -> Value {
     let Value::Object(fields) = embed(client) else {
         return Value::Null;
     };
@@ -50,16 +50,16 @@ fn with_token(client: &ClientInfo, conn: &Conn) -> Value {
     let tags = facts.admission.as_ref().map(|admission| admission.tags.clone());
     let mut all = Map::new();
     for (name, value) in fields {
-        let is_tag = name == "name_tag";
-        if is_tag {
+        // The order of nats-server. `name_tag` may be absent; `kind` follows it.
+        if name == "name_tag" || name == "kind" {
             let before = [("jwt", facts.token()), ("issuer_key", facts.issuer())];
             let before = before.into_iter().filter_map(|(name, text)| Some((name, text?)));
             all.extend(before.map(|(name, text)| (name.to_owned(), text.into())));
         }
-        all.insert(name, value);
-        if let Some(tags) = tags.as_ref().filter(|tags| is_tag && !tags.is_empty()) {
+        if let Some(tags) = tags.as_ref().filter(|tags| name == "kind" && !tags.is_empty()) {
             all.insert("tags".into(), tags.clone().into());
         }
+        all.insert(name, value);
     }
     all.extend(
         conn.mqtt_id

@@ -6,7 +6,7 @@ use natterjack_jsapi::advisory::ClientInfo;
 use serde_json::{Map, Value, json};
 
 use crate::clock;
-use crate::conn::{Conn, Kind};
+use crate::conn::{Conn, Facts, Kind, named_by};
 use crate::server::Server;
 
 /// Abilities that nats-server reports with JetStream on: JetStream, binary snapshots, replication per account.
@@ -28,7 +28,7 @@ pub(crate) fn server_info(server: &Server) -> Value {
     let jetstream = server.jetstream().is_some();
     let mut info = Map::new();
     info.insert("name".into(), server.name.clone().into());
-    info.insert("host".into(), options.host.clone().into());
+    info.insert("host".into(), server.advertised().0.into());
     info.insert("id".into(), server.id.clone().into());
     let cluster = server.cluster_name();
     if !cluster.is_empty() {
@@ -67,6 +67,11 @@ pub(crate) fn feature_flags(options: &natterjack_config::Options) -> Value {
     features.into()
 }
 
+/// The user of a connection in pages and events: the one that it logged in as, or else the one that its CONNECT names.
+pub(crate) fn shown_user(facts: &Facts) -> Option<String> {
+    facts.user.clone().or_else(|| named_by(&facts.connect, None))
+}
+
 /// Describes a client.
 pub(crate) fn client_info(conn: &Conn) -> ClientInfo {
     let is_leaf = conn.kind() == Kind::Leaf;
@@ -77,7 +82,7 @@ pub(crate) fn client_info(conn: &Conn) -> ClientInfo {
         host: conn.client().ip().to_string(),
         id: conn.id,
         acc: facts.account.name.to_string(),
-        user: facts.user.clone().unwrap_or_default(),
+        user: shown_user(&facts).unwrap_or_default(),
         name: facts.connect.name.clone(),
         lang: facts.connect.lang.clone(),
         ver: facts.connect.version.clone(),

@@ -1,6 +1,7 @@
 //! The system account: events and answers of the server there, and its answers to every account. Slow requests run in
 //! separate tasks.
 
+mod active_servers;
 pub(crate) mod encoding;
 mod events;
 mod fields;
@@ -8,6 +9,7 @@ mod info;
 mod options;
 mod requests;
 mod stats;
+mod subscribers;
 mod user_info;
 
 use std::sync::Arc;
@@ -21,22 +23,28 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::Sub;
 use crate::server::Server;
+pub(crate) use active_servers::ActiveServers;
 use encoding::Encoding;
 pub(crate) use events::{
     on_closed, on_connected, on_lame_duck, on_moved, on_refused, on_refused_by, on_revoked_link,
-    on_revoked_peer, on_shutdown, on_stranger_gone,
+    on_revoked_peer, on_shutdown, on_stranger_gone, with_token,
 };
-pub(crate) use info::{client_info, feature_flags, server_info};
+pub(crate) use info::{client_info, feature_flags, server_info, shown_user};
 use user_info::UserInfo;
 
 /// Subscribes to requests of `account`'s clients.
 pub(crate) fn serve(server: &Server, account: &Arc<Account>) {
+    if server.options.no_system_account {
+        return;
+    }
     let sub = Sub::service(user_info::SUBJECT, Arc::new(UserInfo));
     account.subscribe(&sub);
     if *account.name == *server.system_account() {
         requests::serve(server, account);
+        subscribers::serve(account);
+        active_servers::follow(server, account);
         operator::serve(server, account);
-    } else if !server.options.no_system_account {
+    } else {
         requests::serve_others(account);
     }
 }

@@ -20,9 +20,6 @@ const RENAMED: [(&str, &str); 7] = [
 ];
 /// States of connections, by their numbers.
 const STATES: [&str; 3] = ["open", "closed", "any"];
-/// An invalid state.
-const NO_STATE: &str = connz::NO_STATE;
-
 /// A request's body.
 #[derive(Debug, Default)]
 pub(super) struct Options(Value);
@@ -76,7 +73,8 @@ impl Options {
 
     /// Whether the request is for `server`.
     pub(super) fn is_for(&self, server: &Server) -> bool {
-        let options = &server.options;
+        let live = server.live.load();
+        let options = &live.options;
         let fits = |name: &str, is: &str| {
             let wanted = self.text(name);
             match self.switch("exact_match") {
@@ -87,10 +85,13 @@ impl Options {
         };
         let domain = self.text("domain");
         fits("server_name", &server.name)
-            && fits("host", &options.host)
+            && fits("host", &server.advertised().0)
             && fits("cluster", &server.cluster_name())
             && (domain.is_empty() || domain == options.jetstream.domain)
-            && self.texts("tags").iter().all(|tag| options.tags.contains(tag))
+            && self
+                .texts("tags")
+                .iter()
+                .all(|tag| options.tags.contains(&tag.trim().to_lowercase()))
     }
 
     /// Converts to the query of a page; `own` overrides its account.
@@ -110,7 +111,8 @@ impl Options {
             match (page, name.as_str()) {
                 ("CONNZ", "state") => {
                     let state = value.as_u64().and_then(|n| STATES.get(usize::try_from(n).ok()?));
-                    pairs.push(("state".to_owned(), (*state.unwrap_or(&NO_STATE)).to_owned()));
+                    let (name, state) = state.map_or((connz::NO_STATE, "true"), |state| ("state", state));
+                    pairs.push((name.to_owned(), state.to_owned()));
                 }
                 (_, "subscriptions_detail") if *value == Value::Bool(true) => {
                     pairs.insert(0, ("subs".to_owned(), "detail".to_owned()));

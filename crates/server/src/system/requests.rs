@@ -1,7 +1,6 @@
 //! `$SYS.REQ.…`: monitoring pages and statistics on request, and administration: reload, disconnect a client.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 
@@ -10,7 +9,7 @@ use super::options::Options;
 use super::{events, server_info, stats, with_message};
 use crate::account::Account;
 use crate::conn::CloseReason;
-use crate::monitor::{Refusal, accountz, cmdline, connz, facts, healthz, jsz, queues, raftz, slowz};
+use crate::monitor::{Refusal, accountz, connz, facts, healthz, jsz, queues, raftz, slowz, varz};
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
@@ -26,8 +25,6 @@ const OF_ONESELF: [&str; 3] = [
 
 /// Subscribes to requests of the system account.
 pub(super) fn serve(server: &Server, account: &Account) {
-    let nobody = Sub::service(b"$SYS.REQ.ACCOUNT.NSUBS", Arc::new(ForeignRequests));
-    account.subscribe(&nobody);
     for subject in [
         "$SYS.REQ.SERVER.PING".to_owned(),
         "$SYS.REQ.SERVER.PING.*".to_owned(),
@@ -36,8 +33,6 @@ pub(super) fn serve(server: &Server, account: &Account) {
     ] {
         account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(SystemRequests)));
     }
-    let subscribers = Sub::service(b"$SYS.DEBUG.SUBSCRIBERS", Arc::new(Subscribers));
-    account.subscribe(&subscribers);
 }
 
 /// Subscribes to requests of any other account.
@@ -143,7 +138,7 @@ impl Service for SystemRequests {
         };
         if what == "IDZ" {
             let server = &asker.lane.server;
-            let body = json!({"name": server.name, "host": server.options.host, "id": server.id});
+            let body = json!({"name": server.name, "host": server.advertised().0, "id": server.id});
             asker.say(&body);
             return true;
         }
@@ -200,10 +195,14 @@ fn of_server(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
             let (status, body) = healthz::check(&server, &query, false);
             asker.answer(Ok(health(status.as_u16(), &body)));
         }
-        "PROFILEZ" => asker.answer(Ok(
-            json!({"profile": null, "error": "Profile name not specified"}),
-        )),
-        "EXPVARZ" => asker.answer(Ok(json!({"cmdline": cmdline()}))),
+        "PROFILEZ" => {
+            let error = match options.text("name") {
+                "" => "Profile name not specified".to_owned(),
+                name => format!("Profile {name:?} not found"),
+            };
+            asker.answer(Ok(json!({"profile": null, "error": error})));
+        }
+        "EXPVARZ" => asker.answer(Ok(varz::expvars())),
         "IPQUEUESZ" => asker.answer(queues::page(&server, &query)),
         "RAFTZ" => asker.answer(Ok(raftz::page(&server, &query).1)),
         _ => match facts(&server, &format!("/{}", what.to_lowercase()), &query) {
@@ -262,17 +261,20 @@ fn of_account(asker: &mut Requester<'_>, name: &str, what: &str, options: &Optio
     match (what, account) {
         ("STATZ", _) if name == "PING" => {
             let (wanted, unused) = (options.texts("accounts"), options.switch("include_unused"));
-            asker.answer(Ok(accountz::stats_of(&server, &wanted, unused)));
+            let page = accountz::stats_of(&server, &wanted, unused);
+            if unused || page["account_statz"][0].is_object() {
+                asker.answer(Ok(page));
+            }
         }
-        // Accounts without clients are skipped.
+        // Accounts without connections are skipped.
         ("STATZ", Some(account)) => {
-            if account.clients.load(Relaxed) > 0 || options.switch("include_unused") {
+            if accountz::is_used(&account) || options.switch("include_unused") {
                 asker.answer(Ok(accountz::stats_of(&server, &[name.to_owned()], true)));
             }
         }
         ("CONNS", Some(account)) => {
             let other = options.text("acc");
-            if (other.is_empty() || other == name) && account.clients.load(Relaxed) > 0 {
+            if (other.is_empty() || other == name) && accountz::is_used(&account) {
                 asker.say(&events::connections(&server, &account));
             }
         }
@@ -301,16 +303,6 @@ fn of_account(asker: &mut Requester<'_>, name: &str, what: &str, options: &Optio
     true
 }
 
-/// Requests for other servers, which this one does not answer.
-#[derive(Debug)]
-struct ForeignRequests;
-
-impl Service for ForeignRequests {
-    fn on_message(&self, _message: &Routed<'_>, _lane: &mut Lane) -> bool {
-        true
-    }
-}
-
 /// Requests of an account's users about their account.
 #[derive(Debug)]
 struct AccountRequests;
@@ -337,34 +329,5 @@ impl Service for AccountRequests {
                 true
             }
         }
-    }
-}
-
-/// Counts subscribers of a subject, in a queue group if one is named.
-#[derive(Debug)]
-struct Subscribers;
-
-impl Service for Subscribers {
-    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
-        // nats-server takes headers for part of the subject, so requests with headers get no answer.
-        let (Some(reply), 0) = (message.reply, message.headers_len) else {
-            return true;
-        };
-        let mut words = message.payload().trim_ascii().split(|b| *b == b' ');
-        let (subject, group) = (words.next().unwrap_or_default(), words.next());
-        let found = lane.account.sublist.read().matches(subject);
-        let queues = found
-            .queues
-            .iter()
-            .filter(|q| group.is_none_or(|g| g == &*q.name));
-        let members: usize = queues.map(|q| q.members.len()).sum();
-        let count = members + if group.is_none() { found.plain.len() } else { 0 };
-        lane.route(&Routed {
-            subject: reply,
-            reply: Some(b""),
-            body: count.to_string().as_bytes(),
-            ..Routed::default()
-        });
-        true
     }
 }

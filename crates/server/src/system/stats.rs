@@ -8,12 +8,12 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
-use super::{on_moved, server_info, tell as tell_one};
-use crate::account::Traffic;
+use super::{active_servers, on_moved, server_info, tell as tell_one};
+
 use crate::clock;
 use crate::conn::Conn;
 use crate::gateway::link::Gateway;
-use crate::monitor::{extend, varz};
+use crate::monitor::{accountz, extend, varz};
 use crate::route::link::Route;
 use crate::server::Server;
 
@@ -23,8 +23,7 @@ const EVERY: Duration = Duration::from_secs(10);
 /// Interval of connection counts per account.
 const CONNECTIONS_EVERY: Duration = Duration::from_secs(30);
 
-fn traffic(of: &Traffic) -> Value {
-    let (msgs, bytes) = of.get();
+fn traffic(msgs: u64, bytes: u64) -> Value {
     json!({"msgs": msgs, "bytes": bytes})
 }
 
@@ -70,11 +69,13 @@ fn of_route(route: &Route) -> Value {
 pub(super) fn figures(server: &Server) -> Value {
     let counters = &server.counters;
     let accounts = server.accounts.all();
-    let active = accounts.iter().filter(|a| a.clients.load(Relaxed) > 0).count();
-    let (slow, stale) = (counters.slow.load(Relaxed), counters.stale.load(Relaxed));
-    let of_clients = |n: u64| json!({"clients": n, "routes": 0, "gateways": 0, "leafs": 0});
+    let active = accounts.iter().filter(|a| accountz::is_used(a)).count();
+    let (slow, slow_by_kind) = counters.links.slow.report(counters.slow.load(Relaxed));
+    let (stale, stale_by_kind) = counters.links.stale.report(counters.stale.load(Relaxed));
     let cores = varz::cores();
-    let (sent, received) = (traffic(&counters.sent), traffic(&counters.received));
+    let [sent, received] = accountz::server_traffic(server);
+    let all = [sent, received, counters.sent.get(), counters.received.get()];
+    let [sent, received, to_clients, from_clients] = all.map(|(msgs, bytes)| traffic(msgs, bytes));
     let mut figures = Map::new();
     let head = json!({
         "start": server.started.to_string(),
@@ -86,18 +87,18 @@ pub(super) fn figures(server: &Server) -> Value {
         "active_accounts": active,
         "subscriptions": server.accounts.subscriptions(),
         "sent": sent,
-        "sent_to_clients": sent,
+        "sent_to_clients": to_clients,
         "received": received,
-        "received_from_clients": received,
+        "received_from_clients": from_clients,
         "slow_consumers": slow,
     });
     extend(&mut figures, head);
     if slow > 0 {
-        figures.insert("slow_consumer_stats".into(), of_clients(slow));
+        figures.insert("slow_consumer_stats".into(), slow_by_kind);
     }
     if stale > 0 {
         figures.insert("stale_connections".into(), stale.into());
-        figures.insert("stale_connection_stats".into(), of_clients(stale));
+        figures.insert("stale_connection_stats".into(), stale_by_kind);
     }
     let stalled = counters.stalled.load(Relaxed);
     if stalled > 0 {
@@ -114,8 +115,7 @@ pub(super) fn figures(server: &Server) -> Value {
     if !gateways.is_empty() {
         figures.insert("gateways".into(), gateways.into());
     }
-    let servers = 1 + cluster.map_or(0, |cluster| cluster.remotes());
-    figures.insert("active_servers".into(), servers.into());
+    figures.insert("active_servers".into(), active_servers::count(server).into());
     if let Some((mut config, stats)) = varz::jetstream(server) {
         if let Some(config) = config.as_object_mut() {
             config.shift_remove("store_dir");
@@ -143,15 +143,18 @@ pub(super) async fn tell(server: Arc<Server>) {
     let mut wait = FIRST;
     let mut connections_at = Instant::now() + CONNECTIONS_EVERY;
     loop {
-        clock::pause(wait).await;
-        wait = (wait * 2).min(EVERY);
+        tokio::select! {
+            () = clock::pause(wait) => wait = (wait * 2).min(EVERY),
+            // The pause lets one report serve all servers that appear together.
+            () = server.active_servers.newcomer.notified() => clock::pause(FIRST).await,
+        }
         tell_one(&server, &format!("$SYS.SERVER.{}.STATSZ", server.id), || {
             figures(&server)
         });
         if Instant::now() >= connections_at {
             connections_at = Instant::now() + CONNECTIONS_EVERY;
             for account in server.accounts.all() {
-                if account.clients.load(Relaxed) > 0 || !account.leafs.all().is_empty() {
+                if accountz::is_used(&account) {
                     on_moved(&server, &account);
                 }
             }

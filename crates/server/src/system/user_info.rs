@@ -1,6 +1,5 @@
 //! `$SYS.REQ.USER.INFO`: tells a client its user, account and permissions.
 
-use natterjack_auth::jwt::callout;
 use natterjack_auth::{Permissions, Rule, SubjectRules};
 use serde_json::{Map, Value, json};
 
@@ -43,14 +42,8 @@ fn data(conn: &Conn) -> Value {
     if let Some(admission) = admission.filter(|admission| !admission.name.is_empty()) {
         data.insert("user_name".into(), admission.name.clone().into());
     }
-    if let Some(permissions) = facts.permissions.as_deref().and_then(as_written) {
-        let mut shown = permissions_json(&permissions);
-        if admission.is_some() || facts.approval.is_some() {
-            for name in ["publish", "subscribe"] {
-                shown.entry(name).or_insert_with(|| json!({}));
-            }
-        }
-        data.insert("permissions".into(), shown.into());
+    if let Some(permissions) = &facts.permissions {
+        data.insert("permissions".into(), permissions_json(permissions).into());
     }
     let approved = facts.approval.as_ref().and_then(|approval| approval.expires);
     if let Some(expiry) = admission.and_then(|admission| admission.expires).or(approved) {
@@ -58,14 +51,6 @@ fn data(conn: &Conn) -> Value {
         data.insert("expires".into(), left_s.saturating_mul(1_000_000_000).into());
     }
     data.into()
-}
-
-/// Permissions as configured, without the server's own denial of auth callout subjects. `None` if nothing else is left.
-fn as_written(permissions: &Permissions) -> Option<Permissions> {
-    let mut written = permissions.clone();
-    let asks = |rule: &Rule| rule.subject.as_bytes() == callout::SUBJECT.as_bytes();
-    written.publish.deny.retain(|rule| !asks(rule));
-    (written == *permissions || written != Permissions::default()).then_some(written)
 }
 
 fn rule(rule: &Rule) -> String {
@@ -94,9 +79,7 @@ fn permissions_json(permissions: &Permissions) -> Map<String, Value> {
         ("publish", &permissions.publish),
         ("subscribe", &permissions.subscribe),
     ] {
-        if *rules != SubjectRules::default() {
-            out.insert(name.into(), rules_json(rules));
-        }
+        out.insert(name.into(), rules_json(rules));
     }
     if let Some(answers) = permissions.responses {
         out.insert(

@@ -141,6 +141,8 @@ fn server_config(
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.ignore_client_order = true;
+    // For `alert::bad_certificate`.
+    config.enable_secret_extraction = true;
     Ok(Arc::new(config))
 }
 
@@ -156,5 +158,7 @@ fn client_config(
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::clone(certificates) as _);
     config.resumption = Resumption::disabled();
+    // For `alert::bad_certificate`.
+    config.enable_secret_extraction = true;
     Ok(config)
 }

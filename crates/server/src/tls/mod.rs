@@ -1,6 +1,7 @@
 //! TLS of clients, monitoring and routes: what a `tls` block asks for, made ready for rustls. The bytes of a connection go
 //! through `conn/io/tls.rs`.
 
+mod alert;
 mod failure;
 mod files;
 mod handshake;
@@ -13,6 +14,7 @@ mod throttle;
 mod trust;
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -408,8 +410,10 @@ impl Endpoint {
         let is_server = matches!(session, Connection::Client(_));
         let checked = self.check_status(session.peer_certificates(), is_server).await;
         if let Err(text) = checked {
-            session.send_close_notify();
-            let _told = session.write_tls(&mut raw);
+            if let Some(record) = alert::bad_certificate(session) {
+                // The connection ends whether or not the socket takes it.
+                let _sent = raw.write(&record);
+            }
             return Err(Failure::Revoked { text });
         }
         Ok(Session {

@@ -35,11 +35,11 @@ impl ApiTask {
         if request.is_empty() {
             return Err(errors::BAD_REQUEST);
         }
+        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let asked: Snapshot = request.parse("JSApiStreamSnapshotRequest", self.account.strict())?;
         if !is_valid_literal(asked.deliver_subject.as_bytes()) {
             return Err(errors::SNAPSHOT_DELIVER_SUBJECT_INVALID);
         }
-        let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let consumers = !asked.no_consumers;
         let head = stream.ask(move |task| {
             let mut packer = Packer::default();

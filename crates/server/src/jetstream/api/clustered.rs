@@ -8,14 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use natterjack_cluster::assignment::{moves, placement, servers_of};
 use natterjack_cluster::rpc::await_leader;
-use natterjack_jetstream::allowance::Used;
 use natterjack_jetstream::meta::{Assigned, Entry};
 use natterjack_jetstream::stream::{Create, check_create, check_update};
-use natterjack_jsapi::account::{AccountInfo, ApiStats};
 use natterjack_jsapi::request::StreamList;
 use natterjack_jsapi::response::{self, Page};
 use natterjack_jsapi::stream::{StreamConfig, StreamRequest};
-use natterjack_jsapi::versioning::API_LEVEL;
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 use natterjack_raft::member::ServerId;
 use natterjack_subject::collides;
@@ -25,7 +22,7 @@ use super::list::{STREAMS_MAX, page};
 use super::{ApiTask, Request, audit, consumer, encode_error};
 use crate::clock;
 use crate::jetstream::account::JsAccount;
-use crate::jetstream::meta::{Changed, MetaGroup, Uses, requests};
+use crate::jetstream::meta::{Changed, MetaGroup, requests};
 use crate::jetstream::stream::Stream;
 use crate::router::sub::Target;
 use crate::spawn::aside;
@@ -216,59 +213,10 @@ impl Later {
 
     /// Answers with the account's usage on all servers.
     async fn info(self) {
-        let question = requests::AccountUsage {
-            account: self.account.account.name.to_string(),
-        };
-        let peers = self.group.peers.all();
-        let asked = peers.iter().map(|peer| self.group.ask(peer.id, &question));
-        let uses: Vec<Uses> = join_all(asked).await.into_iter().flatten().collect();
+        let info = self.group.account_info(&self.account).await;
         let mut out = Vec::new();
-        response::record(&mut out, self.kind, &self.sum(&uses));
+        response::record(&mut out, self.kind, &info);
         self.answer(&out);
-    }
-
-    fn sum(&self, uses: &[Uses]) -> AccountInfo {
-        let held: BTreeMap<u64, (u64, u64)> = uses
-            .iter()
-            .flat_map(|uses| &uses.streams)
-            .map(|(group, bytes, consumers)| (*group, (*bytes, *consumers)))
-            .collect();
-        let name = &*self.account.account.name;
-        let streams: Vec<Arc<Assigned>> = self
-            .group
-            .read(|registry| registry.of_account(name).cloned().collect());
-        let used = streams.iter().map(|assigned| {
-            let without_leader = || {
-                let doomed = self
-                    .group
-                    .read(|registry| registry.doomed(assigned.group).map_or(0, BTreeMap::len));
-                (
-                    0,
-                    self.group
-                        .consumer_names
-                        .count(assigned.group)
-                        .saturating_sub(doomed as u64),
-                )
-            };
-            let (bytes, consumers) = held.get(&assigned.group).copied().unwrap_or_else(without_leader);
-            Used {
-                config: &assigned.config,
-                // Each replica counts.
-                bytes: bytes * assigned.members.len() as u64,
-                consumers,
-            }
-        });
-        let environment = self.account.environment.load();
-        AccountInfo {
-            domain: environment.domain.clone(),
-            api: ApiStats {
-                level: API_LEVEL,
-                total: uses.iter().map(|uses| uses.api.0).sum(),
-                errors: uses.iter().map(|uses| uses.api.1).sum(),
-                ..ApiStats::default()
-            },
-            ..environment.allowances.info(used)
-        }
     }
 }
 

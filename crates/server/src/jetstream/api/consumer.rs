@@ -83,6 +83,19 @@ impl Asked {
         format!("NATS/1.0\r\n{}: {identity}\r\n\r\n", headers::STREAM_IDENTITY).into_bytes()
     }
 
+    /// Acknowledges what the requesting mirror or source has stored, if it means this stream. Returns whether it does.
+    fn confirm_copied(&self, task: &mut StreamTask, id: u32) -> bool {
+        let identity = self.request.identity.as_deref().unwrap_or_default();
+        let copied = self
+            .request
+            .copied
+            .filter(|_| task.group.check_identity(identity).is_ok());
+        if let Some(seq) = copied {
+            task.group.confirm_copied(id, seq, clock::now());
+        }
+        copied.is_some()
+    }
+
     pub(super) fn consumer_create(self, task: &mut StreamTask, names: &CreateNames) {
         let (admitted, copies) = match self.admit(task, names) {
             Ok(admitted) => admitted,
@@ -110,6 +123,7 @@ impl Asked {
     /// created again.
     fn finish_create(self, task: &mut StreamTask, id: u32, copies: Copies) {
         if let Copies::ByDurable(start) = copies {
+            self.confirm_copied(task, id);
             task.group.lend(id, start, clock::now());
             // The answer shows the consumer before it delivers: a mirror skips all sequences up to `delivered`.
             let done = self.created(task, id);
@@ -160,7 +174,7 @@ impl Asked {
             let start = task.group.fit_copier(&mut wanted.config, &name());
             copies = start.map_or(Copies::ByOwn, Copies::ByDurable);
         }
-        let limits = self.account.consumer_limits(task.group.stream().config())?;
+        let limits = self.account.consumer_limits(&mut task.group, &wanted.config)?;
         let admitted = task
             .group
             .admit_consumer(wanted, &limits, name, clock::now(), &task.wire);
@@ -342,7 +356,19 @@ impl Asked {
         // Nobody answers for a missing consumer.
         let Ok(id) = Self::lookup(task, name) else { return };
         // A reset may start at the ack floor.
-        task.without_group(id, move |task| self.reset(task, id));
+        task.without_group(id, move |task| self.confirm_and_reset(task, id));
+    }
+
+    fn confirm_and_reset(self, task: &mut StreamTask, id: u32) {
+        if !self.request.has_level || !self.confirm_copied(task, id) {
+            return self.reset(task, id);
+        }
+        // The reset would overtake the acknowledgement, and make it void.
+        let ticket = task.ticket(move |task, outcome| match outcome {
+            Outcome::Failed(why) => self.finish_reset(task, Err(errors::consumer_invalid_reset(why))),
+            _ => self.reset(task, id),
+        });
+        task.group.tell_when_written(ticket);
     }
 
     fn reset(self, task: &mut StreamTask, id: u32) {

@@ -1,5 +1,6 @@
 //! Reads the headers of a request.
 
+use natterjack_jetstream::source::COPIED;
 use natterjack_jsapi::headers;
 use natterjack_proto::Headers;
 
@@ -7,4 +8,10 @@ use natterjack_proto::Headers;
 pub(super) fn identity(block: &[u8]) -> Option<String> {
     let said = Headers::new(block).get(headers::STREAM_IDENTITY);
     said.map(|text| String::from_utf8_lossy(text).into_owned())
+}
+
+/// Last sequence whose copy a mirror or source has stored, from a header.
+pub(super) fn copied(block: &[u8]) -> Option<u64> {
+    let text = Headers::new(block).get(COPIED)?;
+    std::str::from_utf8(text).ok()?.parse().ok()
 }

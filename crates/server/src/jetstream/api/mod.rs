@@ -32,7 +32,7 @@ use natterjack_jsapi::{ApiCall, ApiError, errors, json, response};
 use tokio::time::timeout;
 
 use self::calls::{StreamCall, check_before, check_before_level, clustered_only, steps_down, stream_of};
-use self::heading::identity;
+use self::heading::{copied, identity};
 pub(super) use self::queue::Requests;
 use self::queue::{Limits, Waiting};
 pub(super) use self::served::{answer as answer_served, infos as infos_served};
@@ -67,6 +67,8 @@ pub(super) struct Request {
     has_level: bool,
     /// Identity of the stream that the client means: mirrors and sources send one they know.
     identity: Option<String>,
+    /// Last sequence whose copy the requesting mirror or source has stored.
+    copied: Option<u64>,
     /// The client that asks.
     from: Option<Arc<Conn>>,
     /// Cluster of the client, if it is another one.
@@ -84,6 +86,7 @@ impl Request {
             body,
             has_level: true,
             identity: None,
+            copied: None,
             from: None,
             cluster: None,
             claim: None,
@@ -111,9 +114,16 @@ impl Api {
         (service, mailbox)
     }
 
-    /// Whether another account answers, because this one has no JetStream of its own.
+    /// Whether another account or a hub answers, because this one has no JetStream of its own.
     fn is_answered_elsewhere(&self) -> bool {
-        self.account.account.imports.has_api() && !self.account.is_enabled()
+        let (account, host) = (&self.account.account, &self.account.jetstream.host);
+        let uses_hub = || {
+            host.options()
+                .default_domains
+                .get(&*account.name)
+                .is_some_and(String::is_empty)
+        };
+        !self.account.is_enabled() && (account.imports.has_api() || uses_hub())
     }
 }
 
@@ -130,6 +140,7 @@ impl Service for Api {
             body: message.payload().to_vec(),
             has_level: has_api_level(message.headers()),
             identity: identity(message.headers()),
+            copied: copied(message.headers()),
             from: message.from.cloned(),
             cluster: lane.cluster_of(message),
             claim: None,

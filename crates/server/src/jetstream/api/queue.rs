@@ -171,6 +171,7 @@ mod tests {
             body: Vec::new(),
             has_level: true,
             identity: None,
+            copied: None,
             from: None,
             cluster: None,
             claim: None,

@@ -3,7 +3,8 @@
 use std::ops::ControlFlow;
 
 use natterjack_jetstream::limits::INFO_SUBJECTS_MAX;
-use natterjack_jetstream::stream::{Create, check_create, check_update};
+use natterjack_jetstream::stream::config::check_create_with;
+use natterjack_jetstream::stream::{Create, check_update};
 use natterjack_jetstream::{Command, Outcome};
 use natterjack_jsapi::cluster::{ClusterInfo, InGroup};
 use natterjack_jsapi::request::{Purge, StreamInfoRequest};
@@ -29,6 +30,12 @@ pub(super) fn wanted_purge(request: &Request, strict: bool) -> Result<Purge, Api
     Ok(wanted)
 }
 
+/// Whether a configuration names its storage. nats-server checks for room before it fills in that default.
+fn names_storage(request: &Request) -> bool {
+    let body = serde_json::from_slice::<serde_json::Value>(&request.body);
+    body.is_ok_and(|body| body.get("storage").is_some())
+}
+
 impl ApiTask {
     fn stream_request(&self, request: &Request) -> Result<StreamRequest, ApiError> {
         request.parse("StreamConfigRequest", self.account.strict())
@@ -46,7 +53,11 @@ impl ApiTask {
         let checked = aside(request.is_long(), || {
             let wanted = self.stream_request(request)?;
             let configs = self.account.configs();
-            check_create(name, &wanted, &configs.context(wanted.pedantic))
+            let has_room = |config: &_| match self.account.check_room(config) {
+                Err(error) if names_storage(request) => Err(error),
+                _ => Ok(()),
+            };
+            check_create_with(name, &wanted, &configs.context(wanted.pedantic), has_room)
         });
         match checked? {
             Create::Existing => {}

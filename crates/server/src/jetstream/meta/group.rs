@@ -88,7 +88,7 @@ impl MetaGroup {
 
     /// Name of the cluster.
     pub(crate) fn cluster(&self) -> String {
-        self.host.cluster().map_or_else(String::new, |c| c.name())
+        self.peers.cluster_name().to_owned()
     }
 
     /// JetStream domain of all servers of the group.

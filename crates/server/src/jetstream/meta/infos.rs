@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use natterjack_jetstream::SeenConsumer;
 use natterjack_jetstream::meta::Assigned;
 use natterjack_jetstream::stream::config::same;
+use natterjack_jetstream::{SeenConsumer, consumer};
 use natterjack_jsapi::cluster::{
     Desired, DesiredOrigin, DesiredPeer, DesiredStatus, GroupInfo, InGroup, PeerInfo,
 };
@@ -18,13 +18,12 @@ use natterjack_raft::member::{ServerId, Status, server_key};
 use natterjack_store::LogIndex;
 use natterjack_subject::names::name_hash;
 
-use super::super::account::JsAccount;
 use super::super::stream::Stream;
 use super::super::stream_task::ServedBy;
 use super::durables;
 use super::group::MetaGroup;
 use super::held::Replica;
-use super::requests::{Changed, Uses};
+use super::requests::Changed;
 use crate::clock;
 use crate::peers::Peer;
 
@@ -86,11 +85,8 @@ pub(crate) fn replicas(
 
 /// Number of a consumer's replicas: that of its stream, but one for a consumer that ends when inactive.
 pub(in crate::jetstream) fn copies(config: &ConsumerConfig, retention: Retention, all: usize) -> usize {
-    match usize::try_from(config.num_replicas) {
-        Ok(0) if config.durable_name.is_empty() && retention == Retention::Limits => 1,
-        Ok(0) | Err(_) => all,
-        Ok(wanted) => wanted.min(all),
-    }
+    let replicas = consumer::replicas(config, retention, i64::try_from(all).unwrap_or(i64::MAX));
+    usize::try_from(replicas).unwrap_or(all)
 }
 
 /// Servers that are shown for a consumer with so many `copies`: its leader, and those that follow it among the stream's `members`.
@@ -244,7 +240,8 @@ impl MetaGroup {
             }
         };
         let mut alternates: Vec<_> = alike.iter().map(alternate).collect();
-        alternates.sort_by_key(|alternate| Some(&*alternate.cluster) != near);
+        let near = near.map_or_else(|| self.cluster(), str::to_owned);
+        alternates.sort_by_key(|alternate| alternate.cluster != near);
         alternates
     }
 
@@ -378,25 +375,6 @@ impl MetaGroup {
         let is_same =
             |assigned: &Arc<Assigned>| same(&assigned.config, &config) || replica.refused == assigned.version;
         replica.leads() && self.read(|registry| registry.group(group).is_some_and(is_same))
-    }
-
-    /// Use of the streams that this server leads.
-    pub(super) fn uses(&self, account: &JsAccount) -> Uses {
-        let mut uses = Uses {
-            streams: Vec::new(),
-            api: (
-                account.api_total.load(Ordering::Relaxed),
-                account.api_errors.load(Ordering::Relaxed),
-            ),
-        };
-        for (group, replica) in self.held.all() {
-            if std::ptr::eq(&*replica.account, account) && replica.leads() {
-                let bytes = replica.stream.state.lock().bytes;
-                let consumers = replica.stream.consumers.read().len() as u64;
-                uses.streams.push((group, bytes, consumers));
-            }
-        }
-        uses
     }
 }
 

@@ -41,6 +41,8 @@ requests! {
     pub(crate) StreamInfos = "Infos" { groups: Vec<u64> } -> Vec<(u64, String)>;
     /// The usage of an account's streams that the server leads.
     pub(crate) AccountUsage = "Uses" { account: String } -> Uses;
+    /// The same for several accounts, in their order.
+    pub(crate) AccountsUsage = "UsesOfAll" { accounts: Vec<String> } -> Vec<Uses>;
     /// An API request that a stream's leader passes on to the server that serves the consumer.
     pub(crate) ConsumerRequest = "Consumer" {
         group: u64,
@@ -96,6 +98,9 @@ pub(crate) struct Uses {
     pub(crate) streams: Vec<(u64, u64, u64)>,
     /// Requests it answered, and of those how many it refused.
     pub(crate) api: (u64, u64),
+    /// For accounts with tiers: groups, a number of replicas other than the stream's, and how many consumers have it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) other_tiers: Vec<(u64, i64, u64)>,
 }
 
 /// Repeats a question, at short intervals first, until there is an answer or the time is over.
@@ -170,7 +175,8 @@ impl MetaGroup {
             AwaitDeleted(r) => self.has_removed(r.group, r.index).await,
             CheckConfig(r) => self.check(r.group, &r.config).await,
             StreamInfos(r) => self.infos(r.groups).await,
-            AccountUsage(r) => jetstream.account(&r.account).map(|account| self.uses(&account)).unwrap_or_default(),
+            AccountUsage(r) => self.uses(&jetstream, &r.account).await,
+            AccountsUsage(r) => self.uses_of_all(&jetstream, &r.accounts),
             ConsumerRequest(r) => self.answer_on_consumer(r).await,
             ConsumerInfos(r) => self.consumers_here(r.group, r.names, r.applied).await,
             Handover(r) => self.on_handover(from, r.group, r.request).await,

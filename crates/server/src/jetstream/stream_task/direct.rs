@@ -70,7 +70,8 @@ fn answer(task: &mut StreamTask, subject: &[u8], body: &[u8]) -> Result<(Answer,
         wanted.last_by_subj = String::from_utf8_lossy(subject).into_owned();
     }
     direct::check(&wanted)?;
-    let most = task.wire.host.options().limits.max_pending_bytes as u64;
+    // The batch is queued at once, and must not make its reader a slow consumer.
+    let most = task.wire.host.options().limits.max_pending_bytes as u64 / 2;
     let found = direct::answer(task.group.store(), &wanted, most)?;
     // Answers for several subjects always have headers.
     Ok((found, wanted.no_hdr && wanted.multi_last.is_empty()))

@@ -346,7 +346,7 @@ const consumersTable = Table($("consumers-table"), {
   columns: [
     { name: "Consumer", text: (c) => c.name, second: (c) => `${c.stream_name} · ${c.account}`, value: (c) => c.name },
     { name: "State", text: (c) => c.state, value: (c) => c.state, tone: (c) => c.tone },
-    { name: "Waiting", number: true, text: (c) => count(c.num_pending), value: (c) => c.num_pending },
+    { name: "Waiting", number: true, text: (c) => (c.isElsewhere ? "–" : count(c.num_pending)), value: (c) => c.num_pending },
     { name: "Unacknowledged", number: true, wide: true, text: (c) => count(c.num_ack_pending), value: (c) => c.num_ack_pending },
     { name: "Redelivered", number: true, wide: true, text: (c) => count(c.num_redelivered), value: (c) => c.num_redelivered },
     { name: "Last delivery", wide: true,

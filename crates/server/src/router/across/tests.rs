@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::router::sub;
+use crate::server::Server;
 
 const ACCOUNTS: [&str; 4] = ["A", "B", "C", "D"];
 const SUBJECTS: [&str; 7] = ["a", "a.b", "a.*", "*.b", "a.>", "b.>", "b.a"];

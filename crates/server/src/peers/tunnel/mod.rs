@@ -1,0 +1,170 @@
+//! Raft channels between a leaf node that [extends](crate::leaf::extension) its hub's JetStream and the servers of other clusters.
+//!
+//! A leaf node may reach a single server of the hub, through a load balancer or a web proxy, and nobody can dial it. So these
+//! channels are tunnelled through messages of the system account, which reach every server over the existing links, under their
+//! TLS and logins. The leaf node announces itself, and each server that hears that opens its channels to it.
+
+mod stream;
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use natterjack_raft::member::{Way, server_id};
+use prost::Message;
+use tokio::io::DuplexStream;
+
+use super::accept::{self, Caller};
+use super::{Identity, Path, Peers};
+use crate::clock;
+use crate::router::lane::Lane;
+use crate::router::message::Routed;
+use crate::router::sub::{Service, Sub};
+use crate::server::Server;
+use stream::{Inlet, Packet};
+
+/// All subjects of tunnels. Links to other JetStream systems deny them, also those of nats-server.
+pub(crate) const SUBJECTS: &str = "$NRG.NJ.>";
+const ANNOUNCEMENTS: &[u8] = b"$NRG.NJ.announce";
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
+/// Two channels in each direction to as many servers as the directory holds.
+const TUNNELS_MAX: usize = 4096;
+
+/// The open tunnels, by their random numbers.
+pub(super) type Tunnels = HashMap<u64, Inlet>;
+
+/// A server's description of itself: in an announcement, and when it opens a tunnel.
+#[derive(Clone, PartialEq, Eq, Message)]
+struct Introduction {
+    #[prost(string, tag = "1")]
+    id: String,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, tag = "3")]
+    cluster: String,
+}
+
+impl Introduction {
+    fn of(peers: &Peers) -> Self {
+        Self {
+            id: peers.own.server_id.clone(),
+            name: peers.own.name.clone(),
+            cluster: peers.own.cluster.clone(),
+        }
+    }
+
+    /// The server, unless it belongs to this cluster, whose channels are opened as routes are.
+    fn outsider(self, peers: &Peers) -> Option<Identity> {
+        let Self { id, name, cluster } = self;
+        let is_valid = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        (is_valid && cluster != peers.own.cluster).then_some(Identity { id, name, cluster })
+    }
+}
+
+/// Subject of the packets for the server with `id`. Ids are new at each start, so a restart ends all tunnels.
+fn inbox(id: &str) -> Vec<u8> {
+    format!("$NRG.NJ.{id}").into_bytes()
+}
+
+/// Publishes `message` in the lane's account; returns whether there is interest in `subject`.
+fn publish(lane: &mut Lane, subject: &[u8], message: &impl Message) -> bool {
+    let body = message.encode_to_vec();
+    let is_heard = lane.route(&Routed {
+        subject,
+        body: &body,
+        ..Routed::default()
+    });
+    lane.flush();
+    is_heard
+}
+
+fn system_lane(server: &Arc<Server>) -> io::Result<Lane> {
+    let account = server.accounts.get(server.system_account());
+    Ok(Lane::new(server, &account.ok_or(ErrorKind::NotConnected)?))
+}
+
+/// Subscribes to announcements and packets, and announces this server while it extends a hub.
+pub(super) fn start(server: &Arc<Server>, peers: &Arc<Peers>) {
+    let Ok(mut lane) = system_lane(server) else { return };
+    let listener = Arc::new(Listener(Arc::downgrade(peers)));
+    for subject in [ANNOUNCEMENTS, &inbox(&server.id)] {
+        lane.account
+            .subscribe(&Sub::service(subject, Arc::clone(&listener) as _));
+    }
+    let Some(leafs) = server
+        .leafnodes
+        .get()
+        .filter(|leafs| leafs.extension.is_configured())
+    else {
+        return;
+    };
+    let (leafs, introduction) = (Arc::clone(leafs), Introduction::of(peers));
+    peers.spawn(async move {
+        loop {
+            if leafs.extension.is_extending() {
+                publish(&mut lane, ANNOUNCEMENTS, &introduction);
+            }
+            clock::pause(ANNOUNCE_INTERVAL).await;
+        }
+    });
+}
+
+/// Opens a tunnel to `server`.
+///
+/// # Errors
+/// `ConnectionRefused` if nobody listens for it.
+pub(super) fn open(peers: &Arc<Peers>, server: &Identity) -> io::Result<DuplexStream> {
+    stream::start(peers, rand::random(), &server.id, Some(Introduction::of(peers)))
+}
+
+/// The subscriber of this server's announcements and packets.
+#[derive(Debug)]
+struct Listener(Weak<Peers>);
+
+impl Service for Listener {
+    fn on_message(&self, message: &Routed<'_>, _lane: &mut Lane) -> bool {
+        let Some(peers) = self.0.upgrade().filter(|_| message.is_from_server()) else {
+            return false;
+        };
+        if message.subject == ANNOUNCEMENTS {
+            Introduction::decode(message.payload()).is_ok_and(|from| on_announcement(&peers, from))
+        } else {
+            Packet::decode(message.payload()).is_ok_and(|packet| on_packet(&peers, packet))
+        }
+    }
+}
+
+fn on_announcement(peers: &Arc<Peers>, from: Introduction) -> bool {
+    let Some(server) = from.outsider(peers) else {
+        return false;
+    };
+    let id = server_id(&server.name);
+    if !(peers.is_connected(id, Way::Quick) && peers.is_connected(id, Way::Bulk)) {
+        peers.met(&server.name.clone(), vec![Path::Tunnel(server)]);
+    }
+    true
+}
+
+fn on_packet(peers: &Arc<Peers>, mut packet: Packet) -> bool {
+    let Some(opener) = packet.opener.take() else {
+        let tunnels = peers.tunnels.lock();
+        return tunnels
+            .get(&packet.tunnel)
+            .is_some_and(|inlet| inlet.push(packet));
+    };
+    let Some(caller) = opener.outsider(peers) else {
+        return false;
+    };
+    let Ok(stream) = stream::start(peers, packet.tunnel, &caller.id, None) else {
+        return false;
+    };
+    let label = format!("Tunnel of {:?}", caller.name);
+    tokio::spawn(accept::serve(
+        Arc::clone(peers),
+        stream,
+        label,
+        Caller::LoggedIn(caller),
+    ));
+    true
+}

@@ -1,0 +1,236 @@
+//! One tunnel: a byte stream over messages. Links keep messages in order but lose them when they reconnect, so a gap closes the
+//! tunnel, and the channel is opened again as after a broken TCP connection.
+
+use std::cmp::Ordering;
+use std::collections::hash_map::Entry;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use super::{Introduction, TUNNELS_MAX, inbox, publish, system_lane};
+use crate::peers::Peers;
+use crate::router::lane::Lane;
+
+/// Data in one packet; far below any usual `max_payload`.
+const PACKET_BYTES: usize = 16 << 10;
+/// Room for the other fields of a packet.
+const ENVELOPE_BYTES: usize = 64;
+/// Unacknowledged bytes. Heartbeats and clients' messages share the link, and wait behind this much at most.
+const WINDOW_BYTES: u64 = 512 << 10;
+/// Packets that wait for the tunnel's task.
+const QUEUE: usize = 4096;
+/// Wait for the first packet of the other side. HTTP/2 pings notice a later silence.
+const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct Packet {
+    #[prost(fixed64, tag = "1")]
+    pub(super) tunnel: u64,
+    /// Set in the packet that opens the tunnel, which has nothing else.
+    #[prost(message, optional, tag = "2")]
+    pub(super) opener: Option<Introduction>,
+    /// Bytes sent before `data`.
+    #[prost(uint64, tag = "3")]
+    offset: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    data: Bytes,
+    /// Bytes that the sender has consumed so far.
+    #[prost(uint64, tag = "5")]
+    acknowledged: u64,
+    #[prost(bool, tag = "6")]
+    closes: bool,
+}
+
+/// Takes the packets of one tunnel.
+#[derive(Debug)]
+pub(in crate::peers) struct Inlet {
+    packets: mpsc::Sender<Packet>,
+    acknowledged: watch::Sender<u64>,
+}
+
+impl Inlet {
+    /// Never waits: a packet without room is dropped, which leaves a gap.
+    pub(super) fn push(&self, packet: Packet) -> bool {
+        if packet.acknowledged > 0 {
+            self.acknowledged
+                .send_modify(|bytes| *bytes = packet.acknowledged.max(*bytes));
+            return true;
+        }
+        packet.data.len() <= PACKET_BYTES && self.packets.try_send(packet).is_ok()
+    }
+}
+
+/// Publishes the packets of one tunnel.
+struct Outlet {
+    lane: Lane,
+    subject: Vec<u8>,
+    tunnel: u64,
+}
+
+impl Outlet {
+    fn send(&mut self, packet: Packet) -> bool {
+        let tunnel = self.tunnel;
+        publish(&mut self.lane, &self.subject, &Packet { tunnel, ..packet })
+    }
+}
+
+/// Starts this end of `tunnel`, which leads to the server with the id `to`. The opening end passes its `introduction`.
+pub(super) fn start(
+    peers: &Arc<Peers>,
+    tunnel: u64,
+    to: &str,
+    introduction: Option<Introduction>,
+) -> io::Result<DuplexStream> {
+    let server = peers.server.upgrade().ok_or(ErrorKind::NotConnected)?;
+    let outlet = || {
+        system_lane(&server).map(|lane| Outlet {
+            lane,
+            subject: inbox(to),
+            tunnel,
+        })
+    };
+    let (mut for_data, mut for_acks) = (outlet()?, outlet()?);
+    let (packets, inbound) = mpsc::channel(QUEUE);
+    let (acknowledged, window) = watch::channel(0);
+    {
+        let mut tunnels = peers.tunnels.lock();
+        let has_room = tunnels.len() < TUNNELS_MAX;
+        match tunnels.entry(tunnel) {
+            Entry::Vacant(entry) if has_room => entry.insert(Inlet {
+                packets,
+                acknowledged,
+            }),
+            _ => return Err(io::Error::other("too many tunnels")),
+        };
+    }
+    if introduction.is_some()
+        && !for_data.send(Packet {
+            opener: introduction,
+            ..Packet::default()
+        })
+    {
+        peers.tunnels.lock().remove(&tunnel);
+        return Err(ErrorKind::ConnectionRefused.into());
+    }
+    let max_payload = server.live.load().options.limits.max_payload_bytes;
+    let packet_bytes = max_payload.saturating_sub(ENVELOPE_BYTES).clamp(1, PACKET_BYTES);
+    let (stream, own_end) = duplex(4 * PACKET_BYTES);
+    let peers = Arc::clone(peers);
+    tokio::spawn(async move {
+        let (reader, writer) = split(own_end);
+        tokio::select! {
+            _ = send(reader, packet_bytes, window, |packet| for_data.send(packet)) => {}
+            _ = receive(inbound, writer, |packet| for_acks.send(packet)) => {}
+        }
+        peers.tunnels.lock().remove(&tunnel);
+        for_data.send(Packet {
+            closes: true,
+            ..Packet::default()
+        });
+    });
+    Ok(stream)
+}
+
+/// Publishes the bytes of `reader` until it ends or nobody listens.
+async fn send(
+    mut reader: impl AsyncRead + Unpin,
+    packet_bytes: usize,
+    mut acknowledged: watch::Receiver<u64>,
+    mut publish: impl FnMut(Packet) -> bool,
+) -> Option<()> {
+    let (mut buffer, mut offset) = (vec![0; packet_bytes], 0_u64);
+    loop {
+        let length = reader.read(&mut buffer).await.ok().filter(|length| *length > 0)?;
+        let data = Bytes::copy_from_slice(&buffer[..length]);
+        publish(Packet {
+            offset,
+            data,
+            ..Packet::default()
+        })
+        .then_some(())?;
+        offset += length as u64;
+        let has_room = |bytes: &u64| offset.saturating_sub(*bytes) < WINDOW_BYTES;
+        acknowledged.wait_for(has_room).await.ok()?;
+    }
+}
+
+/// Writes the data of `packets` to `writer` until the tunnel is closed or a packet is missing.
+async fn receive(
+    mut packets: mpsc::Receiver<Packet>,
+    mut writer: impl AsyncWrite + Unpin,
+    mut publish: impl FnMut(Packet) -> bool,
+) -> Option<()> {
+    let (mut received, mut acknowledged) = (0_u64, 0);
+    let mut packet = timeout(FIRST_PACKET_TIMEOUT, packets.recv()).await.ok()??;
+    while !packet.closes {
+        match packet.offset.cmp(&received) {
+            Ordering::Greater => return None,
+            // Two links of the system account to one hub deliver each packet twice.
+            Ordering::Less => {}
+            Ordering::Equal => {
+                writer.write_all(&packet.data).await.ok()?;
+                received += packet.data.len() as u64;
+            }
+        }
+        if received - acknowledged >= WINDOW_BYTES / 4 {
+            acknowledged = received;
+            publish(Packet {
+                acknowledged,
+                ..Packet::default()
+            });
+        }
+        packet = packets.recv().await?;
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn duplicates_are_skipped_and_a_gap_ends_the_stream() {
+        let (sender, packets) = mpsc::channel(8);
+        for (offset, data) in [(0, "ab"), (0, "ab"), (2, "cd"), (6, "gh"), (4, "ef")] {
+            let data = data.into();
+            sender
+                .try_send(Packet {
+                    offset,
+                    data,
+                    ..Packet::default()
+                })
+                .unwrap();
+        }
+        let mut written = Vec::new();
+        assert_eq!(receive(packets, &mut written, |_| true).await, None);
+        assert_eq!(written, b"abcd");
+    }
+
+    #[test]
+    fn a_sender_stops_at_its_window() {
+        let sent_with = |acknowledged| {
+            let (_open, window) = watch::channel(acknowledged);
+            let mut sent = 0;
+            let count = |packet: Packet| {
+                sent += packet.data.len() as u64;
+                true
+            };
+            assert!(
+                send(tokio::io::repeat(7), PACKET_BYTES, window, count)
+                    .now_or_never()
+                    .is_none()
+            );
+            sent
+        };
+        assert_eq!(sent_with(0), WINDOW_BYTES);
+        assert_eq!(sent_with(1 << 20), WINDOW_BYTES + (1 << 20));
+    }
+}

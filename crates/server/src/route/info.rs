@@ -1,0 +1,105 @@
+//! The INFO lines of routes: this server's own, and those that introduce a third server.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use natterjack_config::cluster;
+use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
+use natterjack_proto::route::RouteInfo;
+
+use super::Cluster;
+use super::link::Route;
+use super::members::Members;
+use crate::listen;
+use crate::server::Server;
+use crate::server_link::{announced, say};
+
+/// Version of the protocol between servers.
+const PROTOCOL: i32 = 3;
+
+impl Cluster {
+    /// This server's INFO for another one, which reaches it at `local`. The caller names `pool_size`, since a handshake
+    /// keeps to one size during a reload.
+    pub(super) fn info(&self, server: &Server, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
+        let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
+        let (name, options) = (self.name.lock().clone(), self.current());
+        info.version = NATS_SERVER_VERSION.into();
+        info.proto = PROTOCOL;
+        let listening = self.listening.get();
+        let host = |ip: IpAddr| match local {
+            // A server that listens on all addresses announces the one that was used.
+            Some(local) if ip.is_unspecified() => local.ip().to_string(),
+            _ => ip.to_string(),
+        };
+        info.host = listening.map_or_else(String::new, |address| host(address.ip()));
+        info.port = listening.map_or(0, SocketAddr::port);
+        if let Some(advertised) = cluster::RouteUrl::parse(&options.advertise) {
+            if options.advertise.ends_with(&format!(":{}", advertised.port)) {
+                info.port = advertised.port;
+            }
+            info.host = advertised.host;
+            // Without it, nats-server tells other servers the address that the route comes from.
+            info.ip = route_url(&info.host, info.port);
+        }
+        info.nj_first = true;
+        info.nj_trace = true;
+        if let Some(peers) = server.peers.get() {
+            info.nj_raft = peers.advertised(&info.host, info.port);
+            info.nj_raft_channels = true;
+        }
+        info.headers = !server.options.no_header_support;
+        info.auth_required = options.user.is_some();
+        info.tls_required = self.options.tls.is_some();
+        info.max_payload =
+            i64::try_from(server.live.load().options.limits.max_payload_bytes).unwrap_or(i64::MAX);
+        info.cluster = name.text;
+        info.cluster_dynamic = name.is_dynamic;
+        info.compression = self.compression().name().into();
+        (info.lnoc, info.lnocu) = (true, true);
+        (info.import, info.export) = (announced(&options.import), announced(&options.export));
+        info.route_pool_size = i64::try_from(pool_size).unwrap_or(0);
+        info.nj_accounts.clone_from(&options.accounts);
+        if !options.no_advertise {
+            info.connect_urls = server.own_connect_urls(local);
+            info.ws_connect_urls = server.own_websocket_urls(local);
+        }
+        if let Some(gateways) = server.gateways.get() {
+            info.gateway_url = gateways.url(local);
+        }
+        if let Some(leafs) = server.leafnodes.get() {
+            info.leafnode_urls.extend(leafs.url(local));
+        }
+        info.ldm = server.lame_duck.load(Ordering::Relaxed);
+        info
+    }
+}
+
+fn route_url(host: &str, port: u16) -> String {
+    format!("nats-route://{}/", listen::join(host, port))
+}
+
+/// Announces the server of `info`, which `route` connected, to all others, so that they connect to it too: for
+/// `account` alone, unless that is empty.
+pub(super) fn gossip(members: &Members<Arc<Route>>, info: &RouteInfo, route: &Route, account: &str) {
+    let mut told = info.clone();
+    told.nonce.clear();
+    told.route_pool_idx = 0;
+    account.clone_into(&mut told.route_account);
+    told.gossip_mode = natterjack_proto::route::Gossip::Disabled.code().into();
+    let host = match info.host.as_str() {
+        "" | "0.0.0.0" | "::" => route.conn.address.ip().to_string(),
+        host => host.to_owned(),
+    };
+    told.ip = route_url(&host, info.port);
+    let mut line = Vec::new();
+    told.encode(&mut line);
+    for other in members
+        .remotes()
+        .filter(|remote| remote.info.server_id != info.server_id)
+    {
+        if let Some(route) = other.routes().next() {
+            say(&route.conn, &line);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Messages, interest and permissions between servers: from the router's form to the protocol's, and back.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use natterjack_auth::{Rule, SubjectRules};
+use natterjack_proto::route::{self, Forwarded, Interest, Sender, SubjectPermission};
+
+use crate::conn::Conn;
+use crate::conn::write::{LINE_END, Parts, Queued};
+use crate::router::message::{Routed, Via};
+
+/// Prefix of replies that acknowledge a delivery of a stream.
+const ACK: &[u8] = b"$JS.ACK.";
+
+thread_local! {
+    /// Buffer for the line before a message.
+    static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// Queues `message` for those who listen on `to` behind `conn`, and for one member of each of `queues`, whose names are each
+/// followed by a blank. Gives whether the caller must flush, and whether producers should wait.
+pub(crate) fn pass_on(
+    conn: &Conn,
+    sender: Sender<'_>,
+    to: &[u8],
+    queues: &[u8],
+    message: &Routed<'_>,
+) -> (Queued, bool) {
+    let mut head = HEAD.take();
+    head.clear();
+    // A consumer delivers messages to one subject that were stored under another: the reply carries both.
+    let reply = message.far_reply.or(message.reply);
+    let packed = reply
+        .filter(|reply| *to != *message.subject && reply.starts_with(ACK))
+        .map(|reply| [reply, b"@", message.subject].concat());
+    let reply = packed.as_deref().or(reply).filter(|reply| !reply.is_empty());
+    let (headers, body, shared) = match message.headers_len {
+        0 => (None, message.body, message.shared),
+        len if conn.headers() => (Some(len), message.body, message.shared),
+        _ => (None, message.payload(), None),
+    };
+    route::message_head(&mut head, sender, to, reply, queues, headers, body.len());
+    let queued = conn.outbound.queue_message(&Parts {
+        head: &head,
+        sid: b"",
+        tail: b"",
+        body,
+        end: LINE_END,
+        shared,
+    });
+    HEAD.set(head);
+    queued
+}
+
+/// A message of another server as the router takes it: with the subject that receivers see.
+pub(crate) fn routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via: Via<'a>) -> Routed<'a> {
+    let (reply, subject) = match message.reply.and_then(unpacked) {
+        Some((reply, subject)) => (Some(reply), subject),
+        None => (message.reply, message.subject),
+    };
+    Routed {
+        subject,
+        reply,
+        headers_len: message.headers_len,
+        body: message.body,
+        shared,
+        groups: Some(message.queues),
+        via,
+        ..Routed::default()
+    }
+}
+
+/// A line of interest without its weight.
+pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
+    let queue = interest.queue.unwrap_or_default();
+    let origin = interest.origin.unwrap_or_default();
+    let parts = [origin, interest.account, interest.subject, queue];
+    parts.join(&b' ').into()
+}
+
+/// Permissions as an INFO has them; `None` if they allow everything.
+pub(crate) fn announced(rules: &SubjectRules) -> Option<SubjectPermission> {
+    let texts = |rules: &[Rule]| -> Vec<String> {
+        let text = |rule: &Rule| {
+            let subject = String::from_utf8_lossy(rule.subject.as_bytes());
+            match &rule.queue {
+                Some(queue) => format!("{subject} {}", String::from_utf8_lossy(queue.as_bytes())),
+                None => subject.into_owned(),
+            }
+        };
+        rules.iter().map(text).collect()
+    };
+    let told = SubjectPermission {
+        allow: rules.allow.as_deref().map(texts).unwrap_or_default(),
+        deny: texts(&rules.deny),
+    };
+    (told != SubjectPermission::default()).then_some(told)
+}
+
+/// Splits what [`pass_on`] has packed: the reply, and the subject that the receiver sees.
+fn unpacked(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+    // Names may contain `@`. The ninth token of an ack subject comes after them in both of its forms.
+    let numbers = reply
+        .starts_with(ACK)
+        .then(|| memchr::memchr_iter(b'.', reply).nth(7))??;
+    let at = numbers + memchr::memchr(b'@', &reply[numbers..])?;
+    Some((&reply[..at], &reply[at + 1..]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deliveries_of_streams_carry_two_subjects() {
+        assert_eq!(
+            unpacked(b"$JS.ACK.S.c.1.1.1.9.0@orders.eu"),
+            Some((&b"$JS.ACK.S.c.1.1.1.9.0"[..], &b"orders.eu"[..]))
+        );
+        assert_eq!(unpacked(b"$JS.ACK.S.c.1.1.1.9.0"), None);
+        assert_eq!(unpacked(b"_INBOX.a@b"), None);
+    }
+
+    #[test]
+    fn names_and_subjects_may_contain_the_separator() {
+        for ack in [
+            "$JS.ACK.S@1.ann@org.1.1.1.9.0",
+            "$JS.ACK.d@1.hash.S@1.ann@org.1.1.1.9.0",
+        ] {
+            let packed = format!("{ack}@mail.bob@org");
+            assert_eq!(
+                unpacked(packed.as_bytes()),
+                Some((ack.as_bytes(), &b"mail.bob@org"[..]))
+            );
+            assert_eq!(unpacked(ack.as_bytes()), None);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The read loop of a connection to another server: parses operations and hands them to the connection's task.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use natterjack_proto::Step;
+use natterjack_proto::route::RouteOp;
+use tokio::io::Ready;
+use tokio::time::timeout;
+
+use super::{Refused, ServerLink, ready};
+use crate::clock;
+use crate::conn::write::SHARE_BYTES_MIN;
+use crate::conn::{CloseReason, held};
+use crate::router::lane::Lane;
+
+/// Room for one read, bytes.
+const READ_BYTES: usize = 64 * 1024;
+/// Reads in a row before other tasks get a turn.
+const READS_MAX: usize = 16;
+
+/// Acts on what another server says.
+pub(crate) trait Speaker: Send {
+    /// Its connection.
+    fn link(&mut self) -> &mut ServerLink;
+
+    /// Acts on one operation; `shared` is the body of a large message.
+    ///
+    /// # Errors
+    /// The connection ends.
+    fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused>;
+
+    /// Its ways into accounts, by which it hands messages on.
+    fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send;
+}
+
+/// Has `speaker` handle the other server's operations until the connection ends.
+pub(crate) async fn converse(speaker: &mut impl Speaker) {
+    let conn = Arc::clone(&speaker.link().conn);
+    // A handshake may have read more than its own lines.
+    parse(speaker);
+    settle(speaker);
+    while !conn.is_closed() {
+        let link = speaker.link();
+        let due = link.keepalive.deadline().min(link.deadline.unwrap_or(u64::MAX));
+        let wait = Duration::from_nanos(due.saturating_sub(clock::mono()));
+        match timeout(wait, ready(&conn)).await {
+            Ok(Some(Ok(ready))) => on_ready(speaker, ready).await,
+            Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
+            // Interest was announced, or the socket blocked.
+            Ok(None) => speaker.link().flush(),
+            Err(_) => {}
+        }
+        speaker.link().on_time();
+    }
+}
+
+async fn on_ready(speaker: &mut impl Speaker, ready: Ready) {
+    speaker.link().resume_writing(ready);
+    if !(ready.is_readable() || ready.is_read_closed()) {
+        return;
+    }
+    for _ in 0..READS_MAX {
+        let read = speaker.link().read(READ_BYTES);
+        if read.is_ok() {
+            parse(speaker);
+        }
+        settle(speaker);
+        // A stream that is full holds the connection up, as it holds up its publishers. One that has stalled does not,
+        // since all other traffic would stall with it.
+        let gates: Vec<_> = speaker.lanes().filter_map(|lane| lane.gate.take()).collect();
+        for gate in gates {
+            let conn = Arc::clone(&speaker.link().conn);
+            let gives_up = || {
+                speaker.link().on_time();
+                gate.may_be_passed()
+            };
+            held::wait_at(&conn, &gate, gives_up).await;
+        }
+        let conn = &speaker.link().conn;
+        match read {
+            Ok(true) if !conn.is_closed() => {}
+            Ok(_) => return,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return conn.close(CloseReason::ClientClosed);
+            }
+            Err(_) => return conn.close(CloseReason::ReadError),
+        }
+    }
+    tokio::task::yield_now().await;
+}
+
+fn parse(speaker: &mut impl Speaker) {
+    let conn = Arc::clone(&speaker.link().conn);
+    let mut buffer = std::mem::take(&mut speaker.link().buffer);
+    speaker.link().missing = 0;
+    while !buffer.is_empty() && !conn.is_closed() {
+        let len = match speaker.link().parser.parse(&buffer) {
+            Step::Op { op, len } if len < SHARE_BYTES_MIN => {
+                on_op(speaker, &op, None);
+                buffer.advance(len);
+                speaker.link().begin_compression(&mut buffer);
+                continue;
+            }
+            Step::Op { len, .. } => len,
+            Step::Incomplete { needed } => {
+                speaker.link().missing = needed.unwrap_or(0).saturating_sub(buffer.len());
+                break;
+            }
+            Step::Fail(error) => {
+                tracing::error!(
+                    "{} - {} parser ERROR: {error}",
+                    conn.label(),
+                    conn.kind().parser_name()
+                );
+                conn.close(CloseReason::ProtocolViolation);
+                break;
+            }
+        };
+        // Large payloads are shared with those they go to, not copied.
+        let whole = buffer.split_to(len).freeze();
+        if let Step::Op { op, .. } = speaker.link().parser.parse(&whole) {
+            let body = match &op {
+                RouteOp::Message(message) => Some(whole.slice_ref(message.body)),
+                _ => None,
+            };
+            on_op(speaker, &op, body.as_ref());
+        }
+        speaker.link().begin_compression(&mut buffer);
+    }
+    speaker.link().buffer = buffer;
+}
+
+fn on_op(speaker: &mut impl Speaker, op: &RouteOp<'_>, shared: Option<&Bytes>) {
+    if let RouteOp::Message(message) = op {
+        speaker.link().received.add(message.body.len());
+    }
+    if let Err(refused) = speaker.on_op(op, shared) {
+        speaker.link().refuse(refused);
+    }
+}
+
+fn settle(speaker: &mut impl Speaker) {
+    speaker.link().count();
+    for lane in speaker.lanes() {
+        lane.flush();
+        // Slow receivers are not waited for: all accounts share a route, and all clients of an account a leaf node.
+        let _slow = lane.take_stalled();
+    }
+    speaker.link().flush();
+}

@@ -1,0 +1,77 @@
+//! Counts the servers that answer requests in the system account, so that tools know how many answers to wait for. Routes
+//! tell the size of the own cluster; servers behind gateways and leaf nodes are known by their periodic statistics.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::account::Account;
+use crate::router::lane::Lane;
+use crate::router::message::Routed;
+use crate::router::sub::{Service, Sub};
+use crate::server::Server;
+
+/// A server counts no more once it has missed three reports.
+const SILENCE_MAX: Duration = Duration::from_secs(35);
+const SERVERS_MAX: usize = 16_384;
+/// The length of a server's public key.
+const ID_BYTES: usize = 56;
+
+#[derive(Debug, Default)]
+pub(crate) struct ActiveServers {
+    /// When each server without a route to this one last reported, by its id.
+    last_seen: Mutex<HashMap<String, Instant>>,
+    /// Signals a new server, which should get this one's statistics without waiting for the next period.
+    pub(super) newcomer: Notify,
+}
+
+/// The number of servers, this one included.
+pub(super) fn count(server: &Server) -> usize {
+    let cluster = server.cluster.get();
+    let last_seen = server.active_servers.last_seen.lock().clone();
+    let is_far = |id: &str| !cluster.is_some_and(|cluster| cluster.has_route_to(id));
+    let far = last_seen
+        .iter()
+        .filter(|(id, at)| at.elapsed() < SILENCE_MAX && is_far(id));
+    1 + cluster.map_or(0, |cluster| cluster.remotes()) + far.count()
+}
+
+/// Subscribes to the reports of other servers. A cluster without gateways and leaf nodes is spared that traffic.
+pub(super) fn follow(server: &Server, system: &Account) {
+    let leafnodes = &server.live.load().leafnodes;
+    if server.gateways.get().is_some() || leafnodes.port != 0 || !leafnodes.remotes.is_empty() {
+        for subject in ["$SYS.SERVER.*.STATSZ", "$SYS.SERVER.*.SHUTDOWN"] {
+            system.subscribe(&Sub::service(subject.as_bytes(), Arc::new(Reports)));
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Reports;
+
+impl Service for Reports {
+    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+        let (server, subject) = (&lane.server, String::from_utf8_lossy(message.subject));
+        let id = subject.split('.').nth(2).unwrap_or_default();
+        let is_routed = server
+            .cluster
+            .get()
+            .is_some_and(|cluster| cluster.has_route_to(id));
+        let mut last_seen = server.active_servers.last_seen.lock();
+        if subject.ends_with("SHUTDOWN") || is_routed || id == server.id || id.len() != ID_BYTES {
+            last_seen.remove(id);
+        } else if let Some(at) = last_seen.get_mut(id) {
+            *at = Instant::now();
+        } else {
+            last_seen.retain(|_, at| at.elapsed() < SILENCE_MAX);
+            if last_seen.len() < SERVERS_MAX {
+                last_seen.insert(id.to_owned(), Instant::now());
+                server.active_servers.newcomer.notify_one();
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,174 @@
+//! `$SYS.DEBUG.SUBSCRIBERS`: counts the subscribers of a subject on all servers, which it asks by `$SYS.REQ.ACCOUNT.NSUBS`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use natterjack_subject::names::nuid;
+use natterjack_subject::{is_literal, is_subset, is_valid_subject};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use super::active_servers;
+use crate::account::Account;
+use crate::clock;
+use crate::monitor::accountz::is_used;
+use crate::router::lane::Lane;
+use crate::router::message::Routed;
+use crate::router::sub::{Service, Sub, SubRef, Target};
+
+const OF_ONE_SERVER: &[u8] = b"$SYS.REQ.ACCOUNT.NSUBS";
+/// How long answers are collected. Servers where the account has no connections send none.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Limits the requests that collect answers at a time; others get no answer.
+static COLLECTING: Semaphore = Semaphore::const_new(256);
+
+/// Subscribes to both requests in the system account.
+pub(super) fn serve(system: &Account) {
+    system.subscribe(&Sub::service(OF_ONE_SERVER, Arc::new(OfOneServer)));
+    system.subscribe(&Sub::service(b"$SYS.DEBUG.SUBSCRIBERS", Arc::new(OfAllServers)));
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct CountRequest {
+    acc: String,
+    subject: String,
+    /// The queue group in base64.
+    queue: Option<String>,
+}
+
+impl CountRequest {
+    /// Counts the subscriptions of clients and leaf nodes that match a literal subject, or lie within a wildcard.
+    fn count(&self, account: &Account) -> u64 {
+        let subject = self.subject.as_bytes();
+        if !is_valid_subject(subject) {
+            return 0;
+        }
+        let queue = self
+            .queue
+            .as_ref()
+            .map(|queue| STANDARD.decode(queue).unwrap_or_default());
+        let mut count = 0;
+        let mut add = |SubRef(sub): &SubRef| {
+            let is_leaf_node = matches!(&sub.target, Target::Leaf(remote) if !remote.leaf.is_spoke);
+            let is_in_group = queue.is_none() || queue.as_deref() == sub.queue.as_deref();
+            count += u64::from((sub.conn().is_some() || is_leaf_node) && is_in_group);
+        };
+        let sublist = account.sublist.read();
+        if is_literal(subject) {
+            let found = sublist.matches(subject);
+            let members = found.queues.iter().flat_map(|queue| &queue.members);
+            found.plain.iter().chain(members).for_each(add);
+        } else {
+            sublist.all(&mut |sub| {
+                if is_subset(&sub.0.subject, subject) {
+                    add(sub);
+                }
+            });
+        }
+        count
+    }
+}
+
+fn answer(lane: &mut Lane, reply: &[u8], count: u64) {
+    lane.route_response(&Routed {
+        subject: reply,
+        reply: Some(b""),
+        body: count.to_string().as_bytes(),
+        ..Routed::default()
+    });
+}
+
+#[derive(Debug)]
+struct OfOneServer;
+
+impl Service for OfOneServer {
+    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+        if let Some(reply) = message.reply
+            && let Ok(request) = serde_json::from_slice::<CountRequest>(message.payload())
+            && let Some(account) = lane
+                .server
+                .accounts
+                .get(&request.acc)
+                .filter(|account| is_used(account))
+        {
+            answer(lane, reply, request.count(&account));
+        }
+        true
+    }
+}
+
+/// Adds up the answers of the servers.
+#[derive(Debug, Default)]
+struct Sum(AtomicU64);
+
+impl Service for Sum {
+    fn on_message(&self, message: &Routed<'_>, _: &mut Lane) -> bool {
+        let count = serde_json::from_slice::<u32>(message.payload()).unwrap_or(0);
+        self.0.fetch_add(count.into(), Ordering::Relaxed);
+        true
+    }
+}
+
+#[derive(Debug)]
+struct OfAllServers;
+
+impl Service for OfAllServers {
+    fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
+        // Like nats-server, answer only clients, and only requests without headers of their own.
+        let (Some(reply), Some(conn), 0) = (message.reply, message.from, message.headers_len) else {
+            return true;
+        };
+        let account = Arc::clone(&conn.facts.lock().account);
+        let mut words = message.payload().trim_ascii().split(|b| *b == b' ');
+        let request = CountRequest {
+            acc: account.name.to_string(),
+            subject: String::from_utf8_lossy(words.next().unwrap_or_default()).into_owned(),
+            queue: words.next().map(|queue| STANDARD.encode(queue)),
+        };
+        if active_servers::count(&lane.server) == 1 {
+            answer(lane, reply, request.count(&account));
+        } else {
+            collect(lane, reply.to_vec(), &request);
+        }
+        true
+    }
+}
+
+/// Asks all servers, this one included, and answers with the sum.
+fn collect(lane: &Lane, reply: Vec<u8>, request: &CountRequest) {
+    let Ok(permit) = COLLECTING.try_acquire() else {
+        return;
+    };
+    let (server, system) = (Arc::clone(&lane.server), Arc::clone(&lane.account));
+    let body = serde_json::to_vec(request).unwrap_or_default();
+    tokio::spawn(async move {
+        let (inbox, sum) = (
+            format!("_INBOX.{}", nuid(&mut rand::random)),
+            Arc::new(Sum::default()),
+        );
+        let sub = Sub::service(inbox.as_bytes(), Arc::clone(&sum) as _);
+        system.subscribe(&sub);
+        // The lane must not live across an await.
+        {
+            let mut lane = Lane::new(&server, &system);
+            lane.route(&Routed {
+                subject: OF_ONE_SERVER,
+                reply: Some(inbox.as_bytes()),
+                body: &body,
+                ..Routed::default()
+            });
+            lane.flush();
+        }
+        clock::pause(ANSWER_TIMEOUT).await;
+        system.unsubscribe(&sub);
+        let mut lane = Lane::new(&server, &system);
+        answer(&mut lane, &reply, sum.0.load(Ordering::Relaxed));
+        lane.flush();
+        drop(permit);
+    });
+}

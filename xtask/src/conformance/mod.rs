@@ -9,6 +9,8 @@ mod normal;
 mod player;
 mod server;
 mod step;
+mod topology;
+mod topology_step;
 mod transcript;
 mod wire;
 
@@ -243,6 +245,9 @@ fn update(folder: &Path, files: &[Transcript], pairs: &[Pair]) -> Result<Outcome
                     outcome.failed += 1;
                 }
             }
+        }
+        if answers.is_empty() {
+            continue;
         }
         outcome.passed += answers.len() as u64;
         std::fs::write(

@@ -47,6 +47,14 @@ impl Names {
         Self { script, learned }
     }
 
+    /// Replaces `port` where it stands in an address.
+    pub(super) fn learn_port(&mut self, port: u16) {
+        let learned = (format!(":{port}"), ":<port>");
+        if !self.learned.contains(&learned) {
+            self.learned.push(learned);
+        }
+    }
+
     /// One frame as one line.
     pub(super) fn frame(&mut self, frame: &Frame) -> String {
         match frame {

@@ -1,5 +1,7 @@
 //! Plays one case against one server and records the answers. Never judges them.
 
+mod topology;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -9,6 +11,7 @@ use super::json::Json;
 use super::normal::Names;
 use super::server::Server;
 use super::step::{Action, Request};
+use super::topology::Topology;
 use super::transcript::{Case, Header};
 use super::wire::{Connection, Frame, Message, Read1};
 
@@ -53,6 +56,7 @@ struct Player<'a> {
     /// How long an answer may take that must come.
     within: Duration,
     connections: BTreeMap<char, Connection>,
+    topology: Topology<'a>,
     names: Names,
     /// Ack subjects of the messages seen, in order.
     acks: Vec<String>,
@@ -69,6 +73,7 @@ impl<'a> Player<'a> {
             header,
             within,
             connections: BTreeMap::new(),
+            topology: Topology::new(server, header),
             names: Names::new(script),
             acks: Vec::new(),
             flow: None,
@@ -80,6 +85,7 @@ impl<'a> Player<'a> {
     fn act(&mut self, action: &Action) -> Result<()> {
         match action {
             Action::Open(on) => self.open(*on),
+            Action::Topology(action) => self.act_on_topology(action),
             Action::Start(config) => {
                 self.said = self.server.start_another(config)?;
                 Ok(())

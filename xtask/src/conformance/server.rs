@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::transcript::Header;
 
@@ -43,41 +44,72 @@ impl Server {
             return ready.map(|_| vec!["<started>".to_owned()]);
         };
         let at = other.directory.path();
-        let log = std::fs::read_to_string(at.join("log"))?.replace(&format!("{}/", at.display()), "");
+        let log = other.log().replace(&format!("{}/", at.display()), "");
         let lines = log.lines().filter(|line| !line.is_empty()).map(str::to_owned);
         Ok(lines.chain([format!("<exit {code}>")]).collect())
+    }
+
+    /// Starts the same program with nothing but `config`, in which `<dir>` is the server's directory.
+    pub(super) fn start_named(&self, config: &str) -> Result<Self> {
+        let directory = tempfile::tempdir()?;
+        let child = spawn_configured(&self.program, directory.path(), config)?;
+        let mut server = Self::of(&self.program, child, directory);
+        server.address = server.wait_until_ready()?;
+        Ok(server)
+    }
+
+    /// Kills a named server if it runs, and starts it in the same directory.
+    pub(super) fn restart(&mut self, config: &str) -> Result<()> {
+        self.kill();
+        if let Some(stale) = ports_file(self.directory.path()) {
+            std::fs::remove_file(stale)?;
+        }
+        self.child = spawn_configured(&self.program, self.directory.path(), config)?;
+        self.address = self.wait_until_ready()?;
+        Ok(())
+    }
+
+    /// Replaces the configuration of a named server and signals it.
+    pub(super) fn reload(&self, config: &str) -> Result<()> {
+        write_config(self.directory.path(), config)?;
+        Ok(kill_process(Pid::from_child(&self.child), Signal::HUP)?)
+    }
+
+    pub(super) fn kill(&mut self) {
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+
+    /// The output since the last start.
+    pub(super) fn log(&self) -> String {
+        let bytes = std::fs::read(self.directory.path().join("log")).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
     }
 
     fn spawn(program: &Path, header: &Header) -> Result<Self> {
         let directory = tempfile::tempdir()?;
         let at = directory.path();
-        let log = std::fs::File::create(at.join("log"))?;
-        let mut command = Command::new(program);
-        command
-            .args(["-a", "127.0.0.1", "-p", "-1"])
-            .arg("--ports_file_dir")
-            .arg(at)
-            .args(&header.flags)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
+        let mut command = command(program, at)?;
+        command.args(["-a", "127.0.0.1", "-p", "-1"]).args(&header.flags);
         if !header.no_jetstream {
             command.arg("-js").arg("-sd").arg(at);
         }
         if !header.config.is_empty() {
-            std::fs::write(at.join("server.conf"), &header.config)?;
-            command.arg("-c").arg(at.join("server.conf"));
+            command.arg("-c").arg(write_config(at, &header.config)?);
         }
         let child = command
             .spawn()
             .with_context(|| format!("cannot start {}", program.display()))?;
-        let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        Ok(Self {
+        Ok(Self::of(program, child, directory))
+    }
+
+    fn of(program: &Path, child: Child, directory: tempfile::TempDir) -> Self {
+        Self {
             program: program.to_owned(),
             child,
             directory,
-            address,
-        })
+            address: SocketAddr::from(([127, 0, 0, 1], 0)),
+        }
     }
 
     fn wait_until_ready(&mut self) -> Result<SocketAddr> {
@@ -91,7 +123,7 @@ impl Server {
             }
             std::thread::park_timeout(LOOK_EVERY);
         }
-        let log = std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+        let log = self.log();
         let tail: Vec<&str> = log.lines().rev().take(10).collect();
         let tail: Vec<&str> = tail.into_iter().rev().collect();
         bail!(
@@ -104,17 +136,40 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.kill();
     }
+}
+
+/// `program` with its log and ports file in `directory`.
+fn command(program: &Path, directory: &Path) -> Result<Command> {
+    let log = std::fs::File::create(directory.join("log"))?;
+    let mut command = Command::new(program);
+    command.arg("--ports_file_dir").arg(directory);
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+    Ok(command)
+}
+
+fn spawn_configured(program: &Path, directory: &Path, config: &str) -> Result<Child> {
+    let file = write_config(directory, config)?;
+    Ok(command(program, directory)?.arg("-c").arg(file).spawn()?)
+}
+
+fn write_config(directory: &Path, config: &str) -> Result<PathBuf> {
+    let file = directory.join("server.conf");
+    std::fs::write(&file, config.replace("<dir>", &directory.to_string_lossy()))?;
+    Ok(file)
+}
+
+fn ports_file(directory: &Path) -> Option<PathBuf> {
+    std::fs::read_dir(directory)
+        .ok()?
+        .filter_map(|e| e.ok().map(|e| e.path()))
+        .find(|p| p.extension().is_some_and(|e| e == "ports"))
 }
 
 /// The address in the ports file, once it is there and complete.
 fn listening_on(directory: &Path) -> Option<SocketAddr> {
-    let file = std::fs::read_dir(directory)
-        .ok()?
-        .filter_map(|e| e.ok().map(|e| e.path()))
-        .find(|p| p.extension().is_some_and(|e| e == "ports"))?;
+    let file = ports_file(directory)?;
     let json: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(file).ok()?).ok()?;
     let url = json["nats"][0].as_str()?;
     url.strip_prefix("nats://")?.parse().ok()

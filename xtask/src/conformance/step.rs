@@ -2,6 +2,8 @@
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::topology_step::TopologyAction;
+
 /// A step's action. Connections are named by a letter and opened when first named.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -32,6 +34,8 @@ pub(super) enum Action {
     Close(char),
     /// `start text`: starts another server with this configuration, which it should refuse.
     Start(Vec<u8>),
+    /// A step of a case with named servers.
+    Topology(TopologyAction),
 }
 
 /// A message with a reply subject of its own.
@@ -59,11 +63,11 @@ impl Action {
             return Self::on_wire(on, rest);
         }
         let (verb, rest) = line.split_once(' ').context("a verb and a connection")?;
+        if let Some(action) = TopologyAction::parse(verb, rest)? {
+            return Ok(Self::Topology(action));
+        }
         let (on, rest) = rest.split_once(' ').unwrap_or((rest, ""));
-        let mut letters = on.chars();
-        let (Some(on @ 'A'..='Z'), None) = (letters.next(), letters.next()) else {
-            bail!("connections are named by one capital letter");
-        };
+        let on = connection_letter(on)?;
         Ok(match verb {
             "open" => Self::Open(on),
             "quiet" => Self::Quiet(on),
@@ -106,7 +110,7 @@ impl Action {
 }
 
 impl Request {
-    fn parse(on: char, rest: &str, answers: usize) -> Result<Self> {
+    pub(super) fn parse(on: char, rest: &str, answers: usize) -> Result<Self> {
         let mut answers = answers;
         let mut rest = rest;
         if let Some(counted) = rest.strip_prefix('*') {
@@ -125,6 +129,14 @@ impl Request {
             body,
         })
     }
+}
+
+pub(super) fn connection_letter(word: &str) -> Result<char> {
+    let mut letters = word.chars();
+    let (Some(on @ 'A'..='Z'), None) = (letters.next(), letters.next()) else {
+        bail!("connections are named by one capital letter");
+    };
+    Ok(on)
 }
 
 /// The header block that `H{Name: value|Other: value}` at the beginning means, and what follows.
@@ -147,7 +159,7 @@ fn publish(rest: &str) -> Result<Vec<u8>> {
 }
 
 /// `\r \n \t \\ \xNN`, and `\*{text,n}` for `text` n times.
-fn unescape(text: &str) -> Result<Vec<u8>> {
+pub(super) fn unescape(text: &str) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('\\') {

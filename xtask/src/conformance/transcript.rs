@@ -32,6 +32,8 @@ pub(super) struct Header {
     pub(super) keep: Option<String>,
     /// Started without JetStream.
     pub(super) no_jetstream: bool,
+    /// Names and texts that the configurations of named servers use as `<NAME>`.
+    pub(super) definitions: Vec<(String, String)>,
 }
 
 /// One named run of steps on fresh connections.
@@ -106,6 +108,16 @@ impl Transcript {
         if let Some(text) = line.strip_prefix("config|") {
             self.header.config.push_str(text);
             self.header.config.push('\n');
+        } else if let Some((name, text)) = line.strip_prefix("define ").and_then(|d| d.split_once('|')) {
+            match self
+                .header
+                .definitions
+                .last_mut()
+                .filter(|(last, _)| last == name)
+            {
+                Some((_, lines)) => lines.extend(["\n", text]),
+                None => self.header.definitions.push((name.to_owned(), text.to_owned())),
+            }
         } else if let Some(flags) = line.strip_prefix("flags: ") {
             let flags = flags.split_whitespace().map(str::to_owned);
             self.header.flags.extend(flags);
@@ -116,7 +128,9 @@ impl Transcript {
         } else if line == "jetstream: off" {
             self.header.no_jetstream = true;
         } else {
-            bail!("a header line is `flags: …`, `config|…`, `connect: …`, `keep: …` or `jetstream: off`");
+            bail!(
+                "a header line is `flags: …`, `config|…`, `define NAME|…`, `connect: …`, `keep: …` or `jetstream: off`"
+            );
         }
         Ok(())
     }

@@ -45,6 +45,8 @@ pub(super) struct Connection {
     closed: bool,
     /// PINGs of the script that are not answered yet.
     pub(super) pings_open: usize,
+    /// Leave out INFO lines, which servers of a cluster send at any time.
+    pub(super) skips_info: bool,
 }
 
 impl Connection {
@@ -60,6 +62,7 @@ impl Connection {
             frames: VecDeque::new(),
             closed: false,
             pings_open: 0,
+            skips_info: false,
         })
     }
 
@@ -75,6 +78,9 @@ impl Connection {
             while let Some(frame) = self.frames.pop_front() {
                 if frame == Frame::Line("PING".to_owned()) {
                     self.send(b"PONG\r\n");
+                    continue;
+                }
+                if self.skips_info && matches!(&frame, Frame::Line(line) if line.starts_with("INFO ")) {
                     continue;
                 }
                 return Ok(Read1::Frame(frame));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 
 use crate::child;
 use crate::failures::Failures;
@@ -108,6 +108,33 @@ pub(crate) fn build(workspace: &Workspace, program: &str) -> Result<()> {
 
 /// Every test of the workspace. The server is built first: tests start it as a process.
 pub(crate) fn unit(workspace: &Workspace) -> Result<Outcome> {
+    counted(&mut unit_command(workspace)?)
+}
+
+/// Runs the tests, and clippy on the processor time that they leave while they wait for servers and disks.
+pub(crate) fn unit_and_clippy(workspace: &Workspace) -> Result<Outcome> {
+    let mut lints = None;
+    // Clippy starts once the tests are built: until then cargo holds the lock of the target folder.
+    let mut sum = counted_watched(&mut unit_command(workspace)?, |line| {
+        if lints.is_none() && line.starts_with("running ") {
+            let workspace = workspace.clone();
+            lints = Some(child::in_background(move || clippy(&workspace)));
+        }
+    })?;
+    let Some(lints) = lints else {
+        bail!("the tests do not build");
+    };
+    let mut lints = lints
+        .join()
+        .map_err(|_| anyhow!("the thread of clippy panicked"))??;
+    if !lints.is_success() {
+        lints.note("FAILED clippy: `cargo xtask clippy` shows why");
+    }
+    sum.add(&lints);
+    Ok(sum)
+}
+
+fn unit_command(workspace: &Workspace) -> Result<Command> {
     let server = server(workspace)?;
     let mut command = child::command(workspace, "cargo", &["test", "--workspace", "--no-fail-fast"]);
     match venv::nats_server(workspace)? {
@@ -116,7 +143,8 @@ pub(crate) fn unit(workspace: &Workspace) -> Result<Outcome> {
         }
         Err(why) => say(format_args!("tests run without nats-server: {why}")),
     }
-    counted(command.env("NATTERJACK_SERVER", server))
+    command.env("NATTERJACK_SERVER", server);
+    Ok(command)
 }
 
 fn cargo(workspace: &Workspace, arguments: &[&str]) -> Result<Outcome> {
@@ -126,9 +154,14 @@ fn cargo(workspace: &Workspace, arguments: &[&str]) -> Result<Outcome> {
 
 /// Runs tests and adds up what their summaries say.
 pub(crate) fn counted(command: &mut Command) -> Result<Outcome> {
+    counted_watched(command, |_| {})
+}
+
+fn counted_watched(command: &mut Command, mut watch: impl FnMut(&str)) -> Result<Outcome> {
     let mut sum = Outcome::default();
     let mut failures = Failures::default();
     let success = child::run_watched(command, |line| {
+        watch(line);
         if line.starts_with("test result:") {
             sum.add_line(line);
         }

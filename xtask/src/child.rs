@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use std::thread::JoinHandle;
 
 use anyhow::{Context, Result, ensure};
 
@@ -67,6 +68,15 @@ pub(crate) fn run_watched(command: &mut Command, mut look: impl FnMut(&str)) -> 
         say(line);
     }
     Ok(child.wait()?.success())
+}
+
+/// Runs `work` in a thread of the lowest priority, which the programs that it starts inherit.
+pub(crate) fn in_background<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    std::thread::spawn(move || {
+        // On Linux this affects the calling thread only.
+        let _as_before = rustix::process::nice(19);
+        work()
+    })
 }
 
 fn describe(command: &Command) -> String {

@@ -14,10 +14,9 @@ type Step = fn(&Workspace) -> Result<Outcome>;
 const STEPS: &[(&str, Step)] = &[
     ("fmt", cargo::fmt),
     ("tidy", tidy::run),
-    ("clippy", cargo::clippy),
     ("deny", deny::run),
     ("codegen --check", |workspace| codegen::run(workspace, true)),
-    ("unit", cargo::unit),
+    ("unit and clippy", cargo::unit_and_clippy),
     ("cluster-test", |workspace| {
         cluster::test(workspace, &cluster::Arguments::default())
     }),

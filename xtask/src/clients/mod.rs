@@ -23,9 +23,6 @@ use crate::report::say;
 use crate::venv;
 use crate::workspace::Workspace;
 
-/// Niceness of the thread that prepares languages.
-const LOWEST_PRIORITY: i32 = 19;
-
 /// Programs to run, and their surroundings.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Arguments {
@@ -85,9 +82,7 @@ impl Preparation {
         }
         let (count, workspace) = (wanted.len(), workspace.clone());
         let (sender, languages) = sync_channel(count);
-        std::thread::spawn(move || {
-            // Linux lowers the priority of this thread alone, and of the programs that it starts.
-            let _as_before = rustix::process::nice(LOWEST_PRIORITY);
+        child::in_background(move || {
             let mut prepared = wanted
                 .into_iter()
                 .map(|(name, prepare)| (name, prepare(&workspace)));

@@ -243,13 +243,9 @@ async fn serve(
         }
     };
     let (listener, websockets) = started.map_err(|e| e.to_string())??;
-    server.ready.store(true, Ordering::Release);
     ocsp::staple::watch(&server, watches);
     tls::renewal::start(&server);
-    // Routes announce the ports for leaf nodes and gateways, so those are bound first.
-    leaf::start(&server)?;
-    gateway::start(&server)?;
-    route::start(&server)?;
+    start_links(&server)?;
     operator::fetch_system(&server);
     let clients = listen::accept(Arc::clone(&server), listener);
     let websockets = websocket::accept(Arc::clone(&server), websockets);
@@ -269,6 +265,16 @@ async fn serve(
         () = obey_while_stopping(&mut signals) => {}
     }
     Ok(Ending::Orderly(deadline))
+}
+
+/// Starts leaf nodes, gateways and routes, and reports the server ready.
+fn start_links(server: &Arc<Server>) -> Result<(), String> {
+    // Routes announce the ports for leaf nodes and gateways, so those are bound first.
+    leaf::start(server)?;
+    gateway::start(server)?;
+    server.ready.store(true, Ordering::Release);
+    tracing::info!("Server is ready");
+    route::start(server)
 }
 
 /// Writes the file with the server's ports, if that is wanted.
@@ -334,7 +340,6 @@ fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
         tracing::info!("PROXY protocol enabled for client connections");
     }
     banner::encryption(server);
-    tracing::info!("Server is ready");
     Ok((listener, websockets))
 }
 

@@ -7,7 +7,7 @@ use natterjack_jsapi::json;
 use natterjack_proto::headers::{self, Headers};
 
 use super::across::ASKER;
-use super::message::Routed;
+use super::message::{Routed, Via};
 use super::trace;
 use crate::account::Account;
 use crate::account::imports::Service;
@@ -79,6 +79,8 @@ pub(super) fn asker(
             }
         }
         asker.rtt = conn.round_trip_ns.load(Ordering::Relaxed);
+    } else if let Via::Leaf(leaf) = message.via {
+        asker.rtt = leaf.conn.round_trip_ns.load(Ordering::Relaxed);
     }
     if service.import.share || is_system {
         asker.server.clone_from(&server.name);

@@ -8,6 +8,7 @@ mod leafnodes_extension;
 mod leafnodes_migrate;
 mod leafnodes_routing;
 mod leafnodes_websocket;
+mod link_options;
 mod replies;
 
 use std::collections::BTreeSet;

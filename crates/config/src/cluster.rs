@@ -2,6 +2,7 @@
 
 use natterjack_auth::SubjectRules;
 
+use crate::link::{RttThresholds, Writes};
 use crate::options::Secret;
 use crate::tls::Tls;
 
@@ -227,12 +228,16 @@ pub struct Cluster {
     pub accounts: Vec<String>,
     /// Compression as configured: `off`, `accept`, `s2_fast`…
     pub compression: String,
+    /// Where `s2_auto` changes its level.
+    pub rtt_thresholds: RttThresholds,
     /// Between pings, nanoseconds.
     pub ping_interval_ns: u64,
     /// Pings that may go unanswered; `None` is the clients' limit.
     pub ping_max: Option<u32>,
-    /// `write_deadline` as configured, nanoseconds. The server ignores it: writes to routes have no deadline.
+    /// `write_deadline` as configured, nanoseconds.
     pub write_deadline_ns: Option<u64>,
+    /// `write_timeout`, as in [`Writes::retry`].
+    pub write_retry: Option<bool>,
     /// TLS between servers.
     pub tls: Option<Tls>,
 }
@@ -259,15 +264,26 @@ impl Default for Cluster {
             pool_size: POOL,
             accounts: Vec::new(),
             compression: "accept".into(),
+            rtt_thresholds: RttThresholds::default(),
             ping_interval_ns: PING_INTERVAL_NS_MAX,
             ping_max: None,
             write_deadline_ns: None,
+            write_retry: None,
             tls: None,
         }
     }
 }
 
 impl Cluster {
+    /// `write_deadline` and `write_timeout` of routes.
+    #[must_use]
+    pub const fn writes(&self) -> Writes {
+        Writes {
+            deadline_ns: self.write_deadline_ns,
+            retry: self.write_retry,
+        }
+    }
+
     /// Host and port that only other servers with JetStream connect to, if they do not share those of routes.
     #[must_use]
     pub fn raft_address(&self) -> Option<(&str, i32)> {

@@ -119,6 +119,7 @@ pub fn explain(text: &str, file: &str, source: &mut dyn Source, flags: &Flags) -
     }
     explain_section(&mut lines, &presentation::TOP, &tree, flags);
     explain_section(&mut lines, &presentation::SYSLOG, &tree, flags);
+    explain_section(&mut lines, &presentation::REPORTS, &tree, flags);
     explain_section(&mut lines, &tls::TOP, &tree, flags);
     explain_section(&mut lines, &tls::BLOCK, &tree, flags);
     explain_section(&mut lines, &operator::TOP, &tree, flags);

@@ -109,6 +109,7 @@ pub(crate) fn read(
         operator::TOP.read(name, value, &mut sections.operators, &mut findings);
         presentation::TOP.read(name, value, &mut sections.presentation, &mut findings);
         presentation::SYSLOG.read(name, value, &mut sections.presentation, &mut findings);
+        presentation::REPORTS.read(name, value, &mut sections.presentation, &mut findings);
     }
     options.unsupported = findings.unsupported;
     sections.remarks = findings.remarks;

@@ -2,6 +2,7 @@
 
 use crate::check::StartError;
 use crate::cluster::{Cluster, RouteUrl};
+use crate::link::Writes;
 use crate::options::{Options, Secret};
 use crate::reload::{NotReloadable, same_block};
 use crate::tls::Tls;
@@ -38,6 +39,8 @@ pub struct Gateways {
     pub connect_backoff: bool,
     /// Whether clusters that are not in `remotes` are refused.
     pub reject_unknown: bool,
+    /// When a stalled connection is closed.
+    pub writes: Writes,
     /// Other clusters to connect to.
     pub remotes: Vec<Remote>,
 }
@@ -56,6 +59,7 @@ impl Default for Gateways {
             connect_retries: 0,
             connect_backoff: false,
             reject_unknown: false,
+            writes: Writes::default(),
             remotes: Vec::new(),
         }
     }
@@ -100,6 +104,7 @@ impl Gateways {
             let has_tls: (bool, Vec<bool>) = (has_tls.0, has_tls.1.collect());
             let mut rest = gateways.clone();
             rest.tls = None;
+            rest.writes = Writes::default();
             rest.remotes.iter_mut().for_each(|remote| remote.tls = None);
             (has_tls, rest)
         };

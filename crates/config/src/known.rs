@@ -2,7 +2,7 @@
 
 use natterjack_conf::Value;
 
-use crate::table::{asks, cluster};
+use crate::table::{asks, cluster, presentation};
 use crate::walk::Findings;
 
 /// Keys that [`crate::Settings`] have a place for, and [`crate::Options`] have not.
@@ -57,7 +57,7 @@ pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool
         return true;
     }
     if !READ_APART.contains(&key) {
-        return false;
+        return presentation::REPORTS.has(key);
     }
     // Checked here, not where the block is read, to report errors in the order of the top-level keys.
     if let ("cluster", Some(map)) = (key, value.as_map()) {

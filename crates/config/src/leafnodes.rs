@@ -6,6 +6,7 @@ use natterjack_auth::{GLOBAL_ACCOUNT, User};
 
 use crate::check::StartError;
 use crate::cluster::{Compression, RouteUrl};
+use crate::link::{RttThresholds, Writes};
 use crate::options::{Options, Secret};
 pub use crate::reload::Hubs;
 use crate::reload::leafnode_changes;
@@ -55,6 +56,10 @@ pub struct LeafNodes {
     pub min_version: String,
     /// Compression as configured: `off`, `accept`, `s2_auto`…
     pub compression: String,
+    /// Where `s2_auto` changes its level on accepted connections.
+    pub rtt_thresholds: RttThresholds,
+    /// When a stalled connection is closed, in both directions.
+    pub writes: Writes,
     /// Whether leaf nodes hear nothing of each other's interest.
     pub isolate: bool,
     /// Hubs that this server is a leaf node of.
@@ -79,6 +84,8 @@ impl Default for LeafNodes {
             dial_timeout_ns: 5 * SECOND_NS,
             min_version: String::new(),
             compression: "s2_auto".into(),
+            rtt_thresholds: RttThresholds::default(),
+            writes: Writes::default(),
             isolate: false,
             remotes: Vec::new(),
         }
@@ -115,6 +122,8 @@ pub struct Remote {
     pub ignore_discovered: bool,
     /// Compression; empty is `s2_auto`.
     pub compression: String,
+    /// Where `s2_auto` changes its level.
+    pub rtt_thresholds: RttThresholds,
     /// How long the hub may take to send its `INFO`, nanoseconds.
     pub first_info_timeout_ns: u64,
     /// How long it may take to reach it, nanoseconds; 0 is as for all.
@@ -174,6 +183,7 @@ impl Default for Remote {
             no_randomize: false,
             ignore_discovered: false,
             compression: String::new(),
+            rtt_thresholds: RttThresholds::default(),
             first_info_timeout_ns: 3 * SECOND_NS,
             dial_timeout_ns: 0,
             isolate: false,

@@ -24,6 +24,7 @@ pub mod gateways;
 mod http_url;
 mod known;
 pub mod leafnodes;
+pub mod link;
 pub mod logins;
 pub mod mqtt;
 pub mod ocsp;

@@ -1,6 +1,6 @@
 //! Settings of the log and the console that [`crate::Options`] have no place for. Reads no file.
 
-use crate::table::presentation::{SYSLOG, TOP};
+use crate::table::presentation::{REPORTS, SYSLOG, TOP};
 
 /// Where a syslog daemon listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub struct Presentation {
     pub console_messages: bool,
     pub(crate) syslog: bool,
     pub(crate) remote_syslog: String,
+    pub(crate) connect_reports: u64,
+    pub(crate) reconnect_reports: u64,
 }
 
 impl Default for Presentation {
@@ -41,6 +43,8 @@ impl Default for Presentation {
             console_messages: false,
             syslog: false,
             remote_syslog: String::new(),
+            connect_reports: 3600,
+            reconnect_reports: 1,
         }
     }
 }
@@ -49,8 +53,19 @@ impl Presentation {
     /// Lists the changes of a reload to `new`, as lines for the log.
     #[must_use]
     pub fn changes(&self, new: &Self) -> Vec<String> {
-        let keys = TOP.keys.iter().chain(SYSLOG.keys);
+        let keys = TOP.keys.iter().chain(SYSLOG.keys).chain(REPORTS.keys);
         keys.filter_map(|key| key.reload.line(self, new)).collect()
+    }
+
+    /// Whether failed attempt number `attempt`, counted from 1, to reach another server is logged.
+    #[must_use]
+    pub fn reports_failure(&self, attempt: u32, is_reconnect: bool) -> bool {
+        let every = if is_reconnect {
+            self.reconnect_reports
+        } else {
+            self.connect_reports
+        };
+        attempt == 1 || u64::from(attempt).is_multiple_of(every)
     }
 
     /// The syslog daemon to log to, if any. `remote_syslog` wins over `syslog`.

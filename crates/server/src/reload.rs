@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use natterjack_auth::account::Links;
 use natterjack_config::leafnodes::Hubs;
+use natterjack_config::options::Logging;
+use natterjack_config::presentation::Presentation;
 use natterjack_config::{Gateways, Options, Settings, changes};
 use natterjack_proto::{ServerError, encode};
 
@@ -48,6 +50,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     let watches = ocsp::staple::enable(&fresh.options, &tls).await?;
     let cluster = fresh.cluster.clone();
     check_links(server, &mut fresh)?;
+    let gateway_block = fresh.gateways.take();
     let leafnodes = fresh.leafnodes.take().unwrap_or_default();
     let leafs = server.leafnodes.get();
     let hubs = leafs.map_or_else(|| Ok(Hubs::default()), |leafs| leafs.changes(&leafnodes))?;
@@ -62,9 +65,7 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     lines.extend(encryption(&before, &fresh, &tls.clients)?);
     lines.extend(before.logins.changes(&logins));
     lines.extend(before.presentation.changes(&presentation));
-    let (logging, form) = (fresh.logging.clone(), presentation.clone());
-    let configured = tokio::task::spawn_blocking(move || log::configure(&logging, &form));
-    configured.await.map_err(|e| e.to_string())??;
+    configure_log(fresh.logging.clone(), presentation.clone()).await?;
     let digest = fresh.config_digest.clone();
     prepare_tls(server, &tls);
     ocsp::staple::watch(server, watches);
@@ -72,8 +73,9 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     if let Some(cluster) = server.cluster.get() {
         route::reload_tls(server, cluster, tls.routes);
     }
-    if let Some(gateways) = server.gateways.get() {
+    if let Some((gateways, block)) = server.gateways.get().zip(gateway_block) {
         gateways.tls.store(Arc::new(tls.gateways));
+        *gateways.writes.lock() = block.writes;
     }
     let reloaded = server.cluster.get().zip(cluster);
     if let Some(leafs) = server.leafnodes.get() {
@@ -106,6 +108,12 @@ async fn apply(server: &Arc<Server>) -> Result<String, String> {
     tell_everybody(server);
     mqtt::review_retained(server, &before);
     Ok(digest)
+}
+
+/// Opens the log's new destination, which may block.
+async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(), String> {
+    let configured = tokio::task::spawn_blocking(move || log::configure(&logging, &presentation));
+    configured.await.map_err(|e| e.to_string())?
 }
 
 /// Logs the warnings of `tls`, starts its OCSP checks of peers, and applies the resolver's block. Precedes its use by listeners.
@@ -208,7 +216,8 @@ fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
             fresh.connect_retries = before.connect_retries;
             fresh.connect_backoff = before.connect_backoff;
             fresh.auth_timeout_ns = before.auth_timeout_ns;
-            fresh.write_deadline_ns = before.write_deadline_ns;
+            (fresh.write_deadline_ns, fresh.write_retry) = (before.write_deadline_ns, before.write_retry);
+            fresh.rtt_thresholds = before.rtt_thresholds;
             (fresh.ping_interval_ns, fresh.ping_max) = (before.ping_interval_ns, before.ping_max);
             fresh.user.clone_from(&before.user);
             fresh.password.clone_from(&before.password);

@@ -2,8 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use natterjack_config::Tls;
+use natterjack_config::link::Writes;
 use natterjack_proto::route::RouteInfo;
 use tokio::net::TcpStream;
 
@@ -136,26 +138,25 @@ pub(crate) fn note_features(server: &Server, conn: &Conn, info: &RouteInfo) {
     conn.set_headers(info.nj_trace || (info.headers && !server.options.no_header_support));
 }
 
-/// Begins the connection to another server, whose handshake may take `timeout_ns`.
+/// The timers of a connection to another server.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Timers {
+    pub(crate) ping_interval_ns: u64,
+    pub(crate) ping_max: u32,
+    pub(crate) handshake_ns: u64,
+    pub(crate) writes: Writes,
+}
+
+/// Begins the connection to another server.
 pub(crate) fn opened(
     server: &Arc<Server>,
     stream: TcpStream,
     address: std::net::SocketAddr,
     kind: Kind,
-    ping_interval_ns: u64,
-    ping_max: u32,
-    timeout_ns: u64,
+    timers: Timers,
 ) -> ServerLink {
     let _unsupported = stream.set_nodelay(true);
-    connected(
-        server,
-        Io::tcp(stream),
-        address,
-        kind,
-        ping_interval_ns,
-        ping_max,
-        timeout_ns,
-    )
+    connected(server, Io::tcp(stream), address, kind, timers)
 }
 
 /// The same for a stream that may be encrypted already.
@@ -164,21 +165,25 @@ pub(crate) fn connected(
     io: Io,
     address: std::net::SocketAddr,
     kind: Kind,
-    ping_interval_ns: u64,
-    ping_max: u32,
-    timeout_ns: u64,
+    timers: Timers,
 ) -> ServerLink {
-    // A write that comes on is never late between servers.
+    let writes = timers.writes;
     let conn = Conn::new(
         server.next_conn_id(),
         io,
         address,
         server.first_account(),
         server.options.limits.max_pending_bytes,
-        true,
+        writes.retry.unwrap_or(true),
     );
     let now = clock::mono();
-    let keepalive = Keepalive::new(now, ping_interval_ns, ping_max, rand::random());
+    let keepalive = Keepalive::new(now, timers.ping_interval_ns, timers.ping_max, rand::random());
     let conn = Arc::new(conn.of_server(kind));
-    ServerLink::new(conn, keepalive, now.saturating_add(timeout_ns))
+    let mut link = ServerLink::new(conn, keepalive, now.saturating_add(timers.handshake_ns));
+    // Closing a link loses its backlog, so only a block that asks for a deadline has one.
+    let inherited = writes
+        .retry
+        .map(|_| server.live.load().options.limits.write_deadline_ns);
+    link.write_deadline = writes.deadline_ns.or(inherited).map(Duration::from_nanos);
+    link
 }

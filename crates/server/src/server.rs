@@ -4,13 +4,14 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use natterjack_auth::nkey::ServerKeys;
 use natterjack_config::operator::Resolver;
 use natterjack_config::{Flags, Options};
+use natterjack_jsapi::GoTime;
 use natterjack_jsapi::versioning::{API_LEVEL, NATS_SERVER_VERSION};
-use natterjack_jsapi::{GoTime, Nanos};
 use natterjack_proto::Info;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -262,16 +263,11 @@ impl Server {
             self.counters.slow.fetch_add(1, Ordering::Relaxed);
             let account = Arc::clone(&conn.facts.lock().account);
             account.slow_consumers.fetch_add(1, Ordering::Relaxed);
-            if reason == CloseReason::SlowConsumerPendingBytes {
-                let most = self.live.load().options.limits.max_pending_bytes;
-                tracing::info!("{label} - Slow Consumer Detected: MaxPending of {most} Exceeded");
-            } else {
-                let deadline = Nanos(self.live.load().options.limits.write_deadline_ns.cast_signed());
-                let (chunks, bytes) = conn.outbound.waiting();
-                tracing::info!(
-                    "{label} - Slow Consumer Detected: WriteDeadline of {deadline} exceeded with {chunks} chunks of {bytes} total bytes."
-                );
-            }
+            let limits = &self.live.load().options.limits;
+            conn.log_if_slow(
+                limits.max_pending_bytes,
+                Duration::from_nanos(limits.write_deadline_ns),
+            );
         }
         if reason == CloseReason::StaleConnection {
             self.counters.stale.fetch_add(1, Ordering::Relaxed);

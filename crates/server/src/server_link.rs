@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use natterjack_config::cluster::Compression;
+use natterjack_config::link::RttThresholds;
 use natterjack_proto::route::{RouteOp, RouteParser};
 use natterjack_proto::{Step, encode};
 use tokio::io::{Interest as Readiness, Ready};
@@ -33,24 +34,27 @@ const HANDSHAKE_READ_BYTES: usize = 256;
 const EARLY_BYTES_MAX: usize = 1024 * 1024;
 /// Queued bytes are given this long to leave when a connection ends.
 const LINGER: Duration = Duration::from_millis(200);
-/// Round trip times from which `s2_auto` compresses harder, nanoseconds.
-const AUTO_NS: [i64; 3] = [10_000_000, 50_000_000, 100_000_000];
 
-/// How hard a connection is compressed in `mode` when an answer takes so long; `None` when it is not compressed.
-pub(crate) fn level(mode: Compression, round_trip_ns: i64) -> Option<Level> {
+/// The level at which a connection in `mode` starts; `None` when it is not compressed.
+pub(crate) fn level(mode: Compression) -> Option<Level> {
     Some(match mode {
         Compression::Off | Compression::Accept => return None,
-        Compression::Uncompressed => Level::Uncompressed,
+        // `s2_auto` waits for the first round-trip time.
+        Compression::Uncompressed | Compression::Auto => Level::Uncompressed,
         Compression::Fast => Level::Fast,
         Compression::Better => Level::Better,
         Compression::Best => Level::Best,
-        Compression::Auto => match AUTO_NS.iter().filter(|from| round_trip_ns >= **from).count() {
-            0 => Level::Uncompressed,
-            1 => Level::Fast,
-            2 => Level::Better,
-            _ => Level::Best,
-        },
     })
+}
+
+/// The level of `conn` in `mode`, at its last round-trip time.
+pub(crate) fn current_level(conn: &Conn, mode: Compression, thresholds: &RttThresholds) -> Option<Level> {
+    match mode {
+        Compression::Auto => {
+            level(thresholds.mode(conn.round_trip_ns.load(Ordering::Relaxed).unsigned_abs()))
+        }
+        fixed => level(fixed),
+    }
 }
 
 /// Why a connection to another server is ended.
@@ -111,6 +115,9 @@ pub(crate) struct ServerLink {
     pub(crate) received: Count,
     /// Compression that both servers agreed on, once they have.
     pub(crate) compression: Option<Compression>,
+    pub(crate) rtt_thresholds: RttThresholds,
+    /// How long a write may block.
+    pub(crate) write_deadline: Option<Duration>,
     /// The connection is compressed from the next byte on.
     pub(crate) compresses: Option<Level>,
     /// Longest beginning of a line that is kept during the handshake, bytes.
@@ -134,6 +141,8 @@ impl ServerLink {
             deadline: Some(deadline),
             received: Count::default(),
             compression: None,
+            rtt_thresholds: RttThresholds::default(),
+            write_deadline: None,
             compresses: None,
             greeting: Vec::new(),
             early_max: EARLY_BYTES_MAX,
@@ -176,7 +185,9 @@ impl ServerLink {
         if let Some(ns) = probed.or(pinged) {
             let ns = i64::try_from(ns.max(1)).unwrap_or(i64::MAX);
             self.conn.round_trip_ns.store(ns, Ordering::Relaxed);
-            let level = self.compression.and_then(|mode| level(mode, ns));
+            let level = self
+                .compression
+                .and_then(|mode| current_level(&self.conn, mode, &self.rtt_thresholds));
             if let (Some(s2), Some(level)) = (self.conn.io.s2(), level) {
                 s2.set_level(level);
             }
@@ -187,7 +198,7 @@ impl ServerLink {
     /// compresses at all.
     pub(crate) fn compress(&mut self, mode: Compression, greeting: Vec<u8>) -> bool {
         self.compression = Some(mode);
-        self.compresses = level(mode, 0);
+        self.compresses = level(mode);
         let is_compressed = self.compresses.is_some();
         if is_compressed {
             self.greeting = greeting;
@@ -210,7 +221,23 @@ impl ServerLink {
         }
     }
 
+    /// Time left until the write deadline, while a write blocks.
+    fn write_time_left(&self) -> Option<Duration> {
+        let deadline = self.write_deadline?;
+        Some(deadline.saturating_sub(self.conn.outbound.blocked_since()?.elapsed()))
+    }
+
+    /// Time until [`Self::on_time`] has something to do.
+    fn time_left(&self) -> Duration {
+        let due = self.keepalive.deadline().min(self.deadline.unwrap_or(u64::MAX));
+        let left = Duration::from_nanos(due.saturating_sub(clock::mono()));
+        left.min(self.write_time_left().unwrap_or(Duration::MAX))
+    }
+
     fn on_time(&mut self) {
+        if self.write_time_left() == Some(Duration::ZERO) {
+            self.conn.close(CloseReason::SlowConsumerWriteDeadline);
+        }
         let now = clock::mono();
         if self.deadline.is_some_and(|at| at <= now) {
             self.refuse(Refused::saying(
@@ -355,6 +382,10 @@ impl ServerLink {
     /// Counts a slow or stale connection, lets queued bytes go out and shuts the socket.
     pub(crate) async fn finish(&self, server: &Server) {
         server.counters.links.on_closed(&self.conn);
+        self.conn.log_if_slow(
+            server.options.limits.max_pending_bytes,
+            self.write_deadline.unwrap_or_default(),
+        );
         let written = async {
             while self.conn.outbound.flush(&self.conn.io) == Flushed::Blocked {
                 if self.conn.io.ready(Readiness::WRITABLE).await.is_err() {

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use super::shown;
 use crate::leafnodes::{LeafNodes, Remote};
+use crate::link::RttThresholds;
 
 /// Changes of the hubs of a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,6 +69,7 @@ fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
         // Certificates are read anew at each connection.
         tls: None,
         compression: String::new(),
+        rtt_thresholds: RttThresholds::default(),
         ..remote.clone()
     };
     let (before, after) = hidden(&rest(old), &rest(new));

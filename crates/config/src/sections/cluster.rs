@@ -145,13 +145,3 @@ pub(crate) fn urls(
     }
     urls
 }
-
-/// Checks a `write_timeout`, which has no effect: writes to other servers have no deadline.
-pub(crate) fn write_timeout(value: &Value, f: &mut Findings) {
-    if !matches!(
-        f.text(value).as_deref(),
-        None | Some("default" | "close" | "retry")
-    ) {
-        f.error(value, "write_timeout must be 'default', 'close' or 'retry'");
-    }
-}

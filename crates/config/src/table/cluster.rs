@@ -3,6 +3,7 @@
 use super::leafnodes::compression;
 use super::{Key, Reload, Section};
 use crate::cluster::Cluster;
+use crate::link::write_timeout;
 use crate::sections::authorization::permissions;
 use crate::sections::{cluster as read, tls};
 use crate::walk::listen;
@@ -177,7 +178,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             example: "s2_fast",
             reload: RECONNECTS,
             about: "Compression of routes: `off`, `accept` (as the other server wants), `s2_fast`, `s2_better`, `s2_best`, `s2_uncompressed`, or `s2_auto`, which compresses harder as the round trip time grows.",
-            read: |_, value, c, f| c.compression = compression(value, "s2_fast", f),
+            read: |_, value, c, f| (c.compression, c.rtt_thresholds) = compression(value, "s2_fast", f),
         },
         Key {
             names: &["ping_interval"],
@@ -203,7 +204,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             default: "",
             example: "\"5s\"",
             reload: Reload::Live,
-            about: "No effect. A stalled route is closed when `ping_max` pings go unanswered, or when its backlog exceeds the top-level `max_pending`.",
+            about: "Closes a new route that stalls for so long: see [stalled links](limits.md#stalled-links).",
             read: |key, value, c, f| c.write_deadline_ns = f.duration(key, value).filter(|ns| *ns > 0),
         },
         Key {
@@ -211,8 +212,8 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             default: "",
             example: "retry",
             reload: Reload::Live,
-            about: "No effect: writes to other servers have no deadline.",
-            read: |_, value, _, f| read::write_timeout(value, f),
+            about: "`retry` restarts the deadline whenever the other server takes something; `close` does not.",
+            read: |_, value, c, f| c.write_retry = write_timeout(value, f),
         },
     ],
 };

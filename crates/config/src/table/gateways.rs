@@ -1,7 +1,8 @@
 //! Keys of `gateway`, down to the clusters that a server connects to.
 
-use super::{Key, Reload, Section, set};
+use super::{Key, Reload, Section, positive, set};
 use crate::gateways::{Gateways, Remote};
+use crate::link::write_timeout;
 use crate::sections::{gateways as read, tls};
 
 /// A change takes a restart; the rule is in the server's `reload.rs`.
@@ -102,18 +103,16 @@ pub(crate) static BLOCK: Section<Gateways> = Section {
             default: "",
             example: "\"5s\"",
             reload: Reload::Live,
-            about: "No effect. A stalled gateway connection is closed when `ping_max` pings go unanswered (one every `ping_interval`, at most 15 s apart), or when its backlog exceeds `max_pending`; all three are top-level keys.",
-            read: |key, value, _, f| {
-                f.duration(key, value);
-            },
+            about: "Closes a new gateway connection that stalls for so long: see [stalled links](limits.md#stalled-links).",
+            read: |key, value, gateways, f| gateways.writes.deadline_ns = positive(f.duration(key, value)),
         },
         Key {
             names: &["write_timeout"],
             default: "",
             example: "retry",
             reload: Reload::Live,
-            about: "No effect: writes to other servers have no deadline.",
-            read: |_, value, _, f| crate::sections::cluster::write_timeout(value, f),
+            about: "`retry` restarts the deadline whenever the other server takes something; `close` does not.",
+            read: |_, value, gateways, f| gateways.writes.retry = write_timeout(value, f),
         },
         Key {
             names: &["gateways"],

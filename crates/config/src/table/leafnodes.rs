@@ -4,6 +4,7 @@ use natterjack_conf::{Kind, Value};
 
 use super::{Key, Reload, Section, positive, set};
 use crate::leafnodes::{LeafNodes, Remote};
+use crate::link::{RttThresholds, write_timeout};
 use crate::sections::{leafnodes as read, tls};
 use crate::walk::Findings;
 
@@ -11,16 +12,19 @@ use crate::walk::Findings;
 const RESTART: Reload<LeafNodes> = Reload::Ruled("restart");
 const REMOTE_RESTART: Reload<Remote> = Reload::Ruled("restart");
 
-/// The mode in a `compression` value.
-pub(crate) fn compression(value: &Value, yes: &str, f: &mut Findings) -> String {
+/// The mode and thresholds in a `compression` value.
+pub(crate) fn compression(value: &Value, yes: &str, f: &mut Findings) -> (String, RttThresholds) {
+    let mut thresholds = RttThresholds::default();
     let mode = match &value.kind {
-        Kind::Bool(on) => return if *on { yes } else { "off" }.to_owned(),
+        Kind::Bool(on) => if *on { yes } else { "off" }.to_owned(),
         Kind::Map(map) => {
             let mut mode = None;
             for (key, value) in map.iter() {
                 match key.to_lowercase().as_str() {
                     "mode" => mode = f.text(value),
-                    "rtt_thresholds" | "thresholds" | "rtts" | "rtt" => {}
+                    "rtt_thresholds" | "thresholds" | "rtts" | "rtt" => {
+                        thresholds = RttThresholds::read(value, f)
+                    }
                     _ => f.unknown(key, value),
                 }
             }
@@ -34,7 +38,7 @@ pub(crate) fn compression(value: &Value, yes: &str, f: &mut Findings) -> String 
             String::new()
         }
     };
-    mode.to_lowercase()
+    (mode.to_lowercase(), thresholds)
 }
 
 /// Keys of the block.
@@ -130,7 +134,9 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             example: "off",
             reload: Reload::Live,
             about: "Compression of accepted connections: `off`, `accept`, `s2_fast`, `s2_better`, `s2_best`, or `s2_auto`.",
-            read: |_, value, leafs, f| leafs.compression = compression(value, "s2_auto", f),
+            read: |_, value, leafs, f| {
+                (leafs.compression, leafs.rtt_thresholds) = compression(value, "s2_auto", f)
+            },
         },
         Key {
             names: &["isolate_leafnode_interest", "isolate"],
@@ -145,18 +151,16 @@ pub(crate) static BLOCK: Section<LeafNodes> = Section {
             default: "",
             example: "\"5s\"",
             reload: Reload::Live,
-            about: "No effect. A stalled leaf node connection is closed when `ping_max` pings go unanswered (one every `ping_interval`), or when its backlog exceeds `max_pending`; all three are top-level keys.",
-            read: |key, value, _, f| {
-                f.duration(key, value);
-            },
+            about: "Closes a new leaf node connection that stalls for so long: see [stalled links](limits.md#stalled-links).",
+            read: |key, value, leafs, f| leafs.writes.deadline_ns = positive(f.duration(key, value)),
         },
         Key {
             names: &["write_timeout"],
             default: "",
             example: "retry",
             reload: Reload::Live,
-            about: "No effect: writes to other servers have no deadline.",
-            read: |_, value, _, f| crate::sections::cluster::write_timeout(value, f),
+            about: "`retry` restarts the deadline whenever the other server takes something; `close` does not.",
+            read: |_, value, leafs, f| leafs.writes.retry = write_timeout(value, f),
         },
         Key {
             names: &["remotes"],
@@ -266,7 +270,9 @@ pub(crate) static REMOTE: Section<Remote> = Section {
             example: "off",
             reload: Reload::Live,
             about: "Compression of this connection; `s2_auto` without it.",
-            read: |_, value, remote, f| remote.compression = compression(value, "s2_auto", f),
+            read: |_, value, remote, f| {
+                (remote.compression, remote.rtt_thresholds) = compression(value, "s2_auto", f)
+            },
         },
         Key {
             names: &["first_info_timeout"],

@@ -1,6 +1,6 @@
 //! Keys of the log's form, of syslog and of the console.
 
-use super::{Key, Reload, Section, set, told};
+use super::{Key, Reload, Section, positive, set, told};
 use crate::presentation::Presentation;
 
 /// Top-level keys.
@@ -66,6 +66,49 @@ pub(crate) static SYSLOG: Section<Presentation> = Section {
             reload: Reload::Told(|a, b| told("remote_syslog", &a.remote_syslog, &b.remote_syslog)),
             about: "Logs to the syslog daemon at a `udp://`, `tcp://` or `unix://` URL.",
             read: |_, value, p, f| set(&mut p.remote_syslog, f.text(value)),
+        },
+    ],
+};
+
+/// Top-level keys that limit the log of failed connections.
+pub(crate) static REPORTS: Section<Presentation> = Section {
+    title: "Failed connections to other servers",
+    place: "",
+    about: "The first failed attempt of a route, gateway or leaf node is always logged.",
+    keys: &[
+        Key {
+            names: &["connect_error_reports"],
+            default: "3600",
+            example: "10",
+            reload: Reload::Told(|a, b| {
+                told("connect_error_reports", &a.connect_reports, &b.connect_reports)
+            }),
+            about: "Logs one in so many attempts to reach a server for the first time.",
+            read: |_, value, p, f| {
+                set(
+                    &mut p.connect_reports,
+                    positive(f.integer(value).map(i64::unsigned_abs)),
+                )
+            },
+        },
+        Key {
+            names: &["reconnect_error_reports"],
+            default: "1",
+            example: "10",
+            reload: Reload::Told(|a, b| {
+                told(
+                    "reconnect_error_reports",
+                    &a.reconnect_reports,
+                    &b.reconnect_reports,
+                )
+            }),
+            about: "The same after a connection was lost.",
+            read: |_, value, p, f| {
+                set(
+                    &mut p.reconnect_reports,
+                    positive(f.integer(value).map(i64::unsigned_abs)),
+                )
+            },
         },
     ],
 };

@@ -82,6 +82,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
         .try_for_each(|section| put(page, section))?;
     put(page, &presentation::TOP)?;
     put(page, &presentation::SYSLOG)?;
+    put(page, &presentation::REPORTS)?;
     put(page, &tls::TOP)?;
     put(page, &tls::BLOCK)?;
     put(page, &ocsp::PEER)?;

@@ -139,16 +139,6 @@ const CLIENTS: &[Key<Options>] = &[
         about: "Never makes a publisher wait for a slow receiver.",
         read: |_, value, o, f| set(&mut o.no_fast_producer_stall, f.flag(value)),
     },
-    Key {
-        names: &["connect_error_reports", "reconnect_error_reports"],
-        default: "3600",
-        example: "10",
-        reload: Reload::Live,
-        about: "No effect: for connections between servers.",
-        read: |_, value, _, f| {
-            f.integer(value);
-        },
-    },
 ];
 
 const LIMITS: &[Key<Options>] = &[
@@ -256,11 +246,7 @@ const LIMITS: &[Key<Options>] = &[
             if o.limits.write_retry { "retry" } else { "" }.to_owned()
         }),
         about: "What happens at the deadline: `close`, or `retry` as long as the client takes something.",
-        read: |_, value, o, f| match f.text(value).as_deref() {
-            Some(policy @ ("default" | "close" | "retry")) => o.limits.write_retry = policy == "retry",
-            None => {}
-            Some(_) => f.error(value, "write_timeout must be 'default', 'close' or 'retry'"),
-        },
+        read: |_, value, o, f| o.limits.write_retry = crate::link::write_timeout(value, f) == Some(true),
     },
     Key {
         names: &["ping_interval"],

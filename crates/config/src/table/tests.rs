@@ -358,9 +358,7 @@ fn keys_of_clusters_leaf_nodes_and_gateways_are_read() {
             }
             for spelling in key.names {
                 let other = within(&format!("{spelling}: {}", key.example));
-                // The cluster's public options keep this value, which the server ignores.
-                let is_kept = (section.title, name) == ("cluster", "write_deadline");
-                let is_dropped = key.about.starts_with("No effect") && !is_kept;
+                let is_dropped = key.about.starts_with("No effect");
                 assert_eq!(other == base, is_dropped, "{spelling}");
             }
         }
@@ -378,7 +376,7 @@ fn keys_of_clusters_leaf_nodes_and_gateways_are_read() {
 #[test]
 fn keys_of_the_log_and_console_do_what_their_tables_say() {
     let base = settings("debug: false").presentation;
-    for key in presentation::TOP.keys {
+    for key in presentation::TOP.keys.iter().chain(presentation::REPORTS.keys) {
         let name = key.names[0];
         assert_eq!(settings(&format!("{name}: {}", key.default)).presentation, base);
         let other = settings(&format!("{name}: {}", key.example));

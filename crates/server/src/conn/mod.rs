@@ -373,6 +373,22 @@ impl Conn {
         self.outbound.close();
     }
 
+    /// Logs the limit that a connection exceeded, if it was closed as a slow consumer.
+    pub(crate) fn log_if_slow(&self, max_pending: usize, write_deadline: std::time::Duration) {
+        let reason = self.facts.lock().reason;
+        let exceeded = match reason {
+            Some(CloseReason::SlowConsumerPendingBytes) => format!("MaxPending of {max_pending} Exceeded"),
+            Some(CloseReason::SlowConsumerWriteDeadline) => {
+                let deadline =
+                    natterjack_jsapi::Nanos(i64::try_from(write_deadline.as_nanos()).unwrap_or(i64::MAX));
+                let (chunks, bytes) = self.outbound.waiting();
+                format!("WriteDeadline of {deadline} exceeded with {chunks} chunks of {bytes} total bytes.")
+            }
+            _ => return,
+        };
+        tracing::info!("{} - Slow Consumer Detected: {exceeded}", self.label());
+    }
+
     /// Takes on what `user` may do.
     pub(crate) fn permit(&self, user: Option<String>, permissions: Option<Arc<Permissions>>) {
         let answers = permissions.as_ref().is_some_and(|p| p.responses.is_some());

@@ -19,18 +19,20 @@ const PAUSE: Duration = Duration::from_secs(1);
 const JITTER_MS: u64 = 100;
 /// Longest delay with `connect_backoff`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The first failed attempt is logged, and then every this many.
-const REPORTS: u32 = 3600;
 
 /// Keeps a connection to `cluster` until this server ends, or an announced cluster is gone.
 pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: String) {
-    let mut failed = 0_u32;
+    let (mut failed, mut is_reconnect) = (0_u32, false);
     loop {
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.servers(&cluster);
         // Servers of this cluster do not all connect to the same one.
         urls.shuffle(&mut rand::rng());
-        let is_reported = failed == 0 || (failed + 1).is_multiple_of(REPORTS);
+        let is_reported = server
+            .live
+            .load()
+            .presentation
+            .reports_failure(failed + 1, is_reconnect);
         let mut was_connected = false;
         for url in urls {
             let attempt = Attempt {
@@ -44,6 +46,7 @@ pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: 
                 break;
             }
         }
+        is_reconnect |= was_connected;
         failed = if was_connected { 0 } else { failed + 1 };
         let has_come = || {
             gateways

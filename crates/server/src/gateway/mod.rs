@@ -25,6 +25,7 @@ use arc_swap::ArcSwap;
 use natterjack_auth::account::ServiceImport;
 use natterjack_config::cluster::RouteUrl;
 use natterjack_config::gateways;
+use natterjack_config::link::Writes;
 use natterjack_jsapi::versioning::NATS_SERVER_VERSION;
 use natterjack_proto::quote::quote;
 use natterjack_proto::route::{GatewayCommand, RouteInfo};
@@ -82,6 +83,8 @@ pub(crate) struct Gateways {
     pub(crate) listening: OnceLock<SocketAddr>,
     /// TLS settings; a reload may replace them.
     pub(crate) tls: ArcSwap<Encryption>,
+    /// Write deadline of new connections; a reload may replace it.
+    pub(crate) writes: Mutex<Writes>,
     known: Mutex<Known>,
     outbound: RwLock<Vec<Arc<Gateway>>>,
     inbound: Mutex<Vec<Inbound>>,
@@ -107,6 +110,7 @@ pub(crate) fn join(server: &Server, options: gateways::Gateways, tls: Encryption
         server_hash: own,
         listening: OnceLock::new(),
         tls: ArcSwap::from_pointee(tls),
+        writes: Mutex::new(options.writes),
         known: Mutex::new(Known::new(&options.name, &options.remotes)),
         outbound: RwLock::default(),
         inbound: Mutex::default(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Gateways;
 use crate::conn::{CloseReason, Kind};
-use crate::remote::opened;
+use crate::remote::{Timers, opened};
 use crate::server::Server;
 use crate::server_link::{Refused, ServerLink};
 use crate::tls::Endpoint;
@@ -23,15 +23,13 @@ impl Gateways {
         address: std::net::SocketAddr,
     ) -> ServerLink {
         let limits = &server.options.limits;
-        let mut link = opened(
-            server,
-            stream,
-            address,
-            Kind::Gateway,
-            limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
-            limits.ping_max,
-            self.options.auth_timeout_ns,
-        );
+        let timers = Timers {
+            ping_interval_ns: limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
+            ping_max: limits.ping_max,
+            handshake_ns: self.options.auth_timeout_ns,
+            writes: *self.writes.lock(),
+        };
+        let mut link = opened(server, stream, address, Kind::Gateway, timers);
         link.parser.scope = Scope::Gateway;
         link
     }

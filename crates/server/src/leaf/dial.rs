@@ -26,8 +26,6 @@ use crate::server::Server;
 use crate::server_link::worded;
 use crate::tls::Endpoint;
 
-/// After the first failed attempt, one in this many is logged.
-const REPORTS: u32 = 3600;
 /// Most hub addresses remembered from the hub's INFO.
 const DISCOVERED_MAX: usize = 64;
 
@@ -87,7 +85,7 @@ impl Urls {
 pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
     let tls_names = TlsNames::default();
-    let mut failed = 0;
+    let (mut failed, mut is_reconnect) = (0, false);
     let mut absence = Absence::default();
     leafs.extension.await_decision(&server, &remote).await;
     loop {
@@ -105,13 +103,18 @@ pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Rem
         let reached = attempt.run(&url).await;
         let pause = match reached {
             Ok(pause) => {
-                failed = 0;
+                (failed, is_reconnect) = (0, true);
                 pause
             }
             Err(error) => {
                 absence.begin(&server, &remote);
                 failed += 1;
-                if failed == 1 || failed % REPORTS == 0 {
+                if server
+                    .live
+                    .load()
+                    .presentation
+                    .reports_failure(failed, is_reconnect)
+                {
                     let address = url.address();
                     tracing::error!(
                         "Error trying to connect as leafnode to remote server {address:?} (attempt {failed}): {error}"
@@ -234,6 +237,7 @@ impl Attempt<'_> {
             Some(proxy) => through(proxy, &address, wait_ns).await?,
         };
         let mut link = opened(server, io, peer, u64::MAX / 2);
+        link.rtt_thresholds = remote.rtt_thresholds;
         tracing::info!(
             "{} - Leafnode connection created for account: {name}",
             link.conn.label()

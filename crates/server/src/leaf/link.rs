@@ -1,10 +1,11 @@
 //! One connection between a leaf node and its hub, as tasks that send messages over it use it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::Remote;
+use natterjack_config::link::RttThresholds;
 use natterjack_proto::route::{self, Sender};
 use parking_lot::Mutex;
 
@@ -13,7 +14,7 @@ use crate::account::Account;
 use crate::conn::write::Queued;
 use crate::conn::{CloseReason, Conn};
 use crate::router::message::{Routed, Via};
-use crate::server_link::{self, level, say};
+use crate::server_link::{self, current_level, say};
 
 /// Prefixes of replies that only servers make. The other servers of a leaf node's cluster may lack the way back for them.
 const REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
@@ -68,13 +69,12 @@ impl Leaf {
     }
 
     /// Applies the compression `mode` of a reload. Turning it on or off takes a new handshake.
-    pub(super) fn set_compression(&self, mode: Compression) {
+    pub(super) fn set_compression(&self, mode: Compression, thresholds: &RttThresholds) {
         let before = std::mem::replace(&mut *self.compression.lock(), mode);
         if before == mode || self.conn.io.websocket().is_some() {
             return;
         }
-        let round_trip_ns = self.conn.round_trip_ns.load(Ordering::Relaxed);
-        match (self.conn.io.s2(), level(mode, round_trip_ns)) {
+        match (self.conn.io.s2(), current_level(&self.conn, mode, thresholds)) {
             (Some(s2), Some(level)) => s2.set_level(level),
             (None, _) if mode == Compression::Off => {}
             _ => self.conn.close(CloseReason::ClientClosed),

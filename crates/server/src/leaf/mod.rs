@@ -147,7 +147,11 @@ pub(crate) fn follow(server: &Arc<Server>, fresh: leafnodes::LeafNodes, changes:
             .map(|old| remotes.find(|new| new.is_same_hub(old)))
         {
             Some(None) => {}
-            remote => leaf.set_compression(compression(&fresh, remote.flatten())),
+            remote => {
+                let remote = remote.flatten();
+                let thresholds = remote.map_or(&fresh.rtt_thresholds, |remote| &remote.rtt_thresholds);
+                leaf.set_compression(compression(&fresh, remote), thresholds);
+            }
         }
     }
     let is_gone = |remote: &Remote| {

@@ -136,7 +136,7 @@ impl Solicited<'_> {
         connect.jetstream = server.jetstream().is_some();
         connect.deny_pub.clone_from(&remote.deny_imports);
         connect.isolate = remote.request_isolation;
-        let mode = self.link.compression.and_then(|mode| level(mode, 0));
+        let mode = self.link.compression.and_then(level);
         connect.compress_mode = mode.map_or("off", Level::name).into();
         connect.remote_account = self.account.name.to_string();
         connect.protocol = PROTOCOL.unsigned_abs().into();
@@ -221,7 +221,7 @@ impl Solicited<'_> {
     async fn compress(&mut self, first: LeafInfo) -> Result<LeafInfo, Refused> {
         let own = compression(&self.server.live.load().leafnodes, Some(self.remote));
         let mode = own.agreed(&first.compression);
-        if level(mode, 0).is_none() {
+        if level(mode).is_none() {
             return Ok(first);
         }
         let mut info = LeafInfo::default();

@@ -73,15 +73,15 @@ struct Task {
 /// A connection to another server whose handshake may take `timeout_ns`.
 pub(super) fn opened(server: &Arc<Server>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
     let limits = &server.options.limits;
-    let mut link = remote::connected(
-        server,
-        io,
-        address,
-        Kind::Leaf,
-        limits.ping_interval_ns,
-        limits.ping_max,
-        timeout_ns,
-    );
+    let block = Arc::clone(&server.live.load().leafnodes);
+    let timers = remote::Timers {
+        ping_interval_ns: limits.ping_interval_ns,
+        ping_max: limits.ping_max,
+        handshake_ns: timeout_ns,
+        writes: block.writes,
+    };
+    let mut link = remote::connected(server, io, address, Kind::Leaf, timers);
+    link.rtt_thresholds = block.rtt_thresholds;
     link.parser.scope = Scope::LeafNode;
     link
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, seconds};
+use super::varz::{expiry, put_writes, seconds};
 use super::{Refusal, connz, extend, subsz, with_id};
 use crate::account::Account;
 use crate::conn::Conn;
@@ -181,6 +181,7 @@ pub(super) fn settings(server: &Server) -> Value {
     if options.reject_unknown {
         shown["reject_unknown"] = true.into();
     }
+    put_writes(&mut shown, *gateways.writes.lock());
     if let Some(expiry) = tls.all.as_ref().and_then(|tls| expiry(tls)) {
         shown["tls_cert_not_after"] = expiry;
     }

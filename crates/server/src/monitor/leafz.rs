@@ -8,7 +8,7 @@ use natterjack_jsapi::Nanos;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, seconds};
+use super::varz::{expiry, put_writes, seconds};
 use super::{Refusal, extend, with_id};
 use crate::account::uncounted::is_counted;
 use crate::leaf::LeafNodes;
@@ -125,7 +125,9 @@ pub(super) fn settings(server: &Server) -> Value {
         let remotes: Vec<Value> = remotes.iter().map(remote).collect();
         shown.insert("remotes".into(), remotes.into());
     }
-    shown.into()
+    let mut shown = shown.into();
+    put_writes(&mut shown, server.live.load().leafnodes.writes);
+    shown
 }
 
 fn listening(leafs: &LeafNodes) -> Value {

@@ -8,7 +8,7 @@ use natterjack_proto::route::SubjectPermission;
 use serde_json::{Map, Value, json};
 
 use super::query::Query;
-use super::varz::{expiry, seconds, span};
+use super::varz::{expiry, put_writes, seconds, span};
 use super::{Refusal, extend, subsz};
 use crate::account::uncounted::is_counted;
 use crate::clock;
@@ -158,6 +158,7 @@ pub(super) fn settings(server: &Server) -> Value {
         0 => (-1).into(),
         size => size.into(),
     };
+    put_writes(&mut page, cluster.current().writes());
     if let Some(expiry) = tls.as_ref().and_then(|tls| expiry(tls)) {
         page["tls_cert_not_after"] = expiry;
     }

@@ -1,5 +1,6 @@
 //! `/varz`: the server in general.
 
+use natterjack_config::link::Writes;
 use serde_json::{Map, Value, json};
 
 use super::{accountz, cmdline, cpu, embed, extend, gatewayz, jsz, leafz, routez, websocket};
@@ -170,6 +171,16 @@ pub(crate) fn seconds(ns: u64) -> Value {
         return (ns / SECOND_NS).into();
     }
     std::time::Duration::from_nanos(ns).as_secs_f64().into()
+}
+
+/// Adds the `write_deadline` and `write_timeout` that a block of links sets.
+pub(super) fn put_writes(block: &mut Value, writes: Writes) {
+    if let Some(ns) = writes.deadline_ns {
+        block["write_deadline"] = ns.into();
+    }
+    if let Some(retry) = writes.retry {
+        block["write_timeout"] = if retry { "retry" } else { "close" }.into();
+    }
 }
 
 /// Whether clients' certificates are checked for having been revoked.

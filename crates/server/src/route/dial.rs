@@ -36,8 +36,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 const JITTER_MS: u64 = 100;
 /// Longest delay with `connect_backoff`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// The first failed attempt is logged, and then every this many.
-const REPORTS: u32 = 3600;
 
 /// Reason for a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -204,7 +202,7 @@ impl Cluster {
 pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteUrl, why: Why) {
     let is_configured = why == Why::Configured;
     let mut targets = Targets::default();
-    let mut failed = 0_u32;
+    let (mut failed, mut is_reconnect) = (0_u32, false);
     loop {
         if is_configured && !cluster.live.load().routes.contains(&url) {
             cluster.reached.lock().remove(&url.address());
@@ -235,7 +233,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
                     let ids = targets.ids.values().cloned().collect();
                     cluster.reached.lock().insert(url.address(), ids);
                 }
-                failed = 0;
+                (failed, is_reconnect) = (0, true);
                 continue;
             }
             Ok(Some((_, Reached::Lost))) => {
@@ -248,7 +246,13 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
             }
             // Further addresses of a name need not have a server, as with `localhost` and IPv6.
             Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failed = 0,
-            Err(error) if failed == 1 || failed.is_multiple_of(REPORTS) => {
+            Err(error)
+                if server
+                    .live
+                    .load()
+                    .presentation
+                    .reports_failure(failed, is_reconnect) =>
+            {
                 let (address, error) = (url.address(), worded(&error));
                 tracing::error!(
                     "Error trying to connect to route (attempt {failed}): dial tcp {address}: {error}"

@@ -158,7 +158,7 @@ impl Task {
     fn agree_on_compression(&mut self, info: &RouteInfo) -> bool {
         let mode = self.cluster.compression().agreed(&info.compression);
         self.link.compression = Some(mode);
-        let Some(level) = level(mode, 0) else { return false };
+        let Some(level) = level(mode) else { return false };
         let mut own = self.own_info(self.link.conn.io.local_address());
         own.compression = mode.name().into();
         let mut line = Vec::new();

@@ -17,7 +17,7 @@ use super::members::Slot;
 use super::{Begun, Cluster};
 use crate::account::uncounted::is_counted_on_route;
 use crate::conn::{CloseReason, Kind};
-use crate::remote::{self, Lanes, RemoteSubs, opened};
+use crate::remote::{self, Lanes, RemoteSubs, Timers, opened};
 use crate::router::lane::Lane;
 use crate::router::message::Via;
 use crate::router::sub::Sub;
@@ -164,15 +164,14 @@ impl Task {
             Origin::Accepted { at_ns, .. } => clock::mono().saturating_sub(at_ns),
             Origin::Dialled { .. } => 0,
         };
-        let link = opened(
-            &server,
-            stream,
-            address,
-            Kind::Route,
-            interval_ns,
+        let timers = Timers {
+            ping_interval_ns: interval_ns,
             ping_max,
-            options.auth_timeout_ns.saturating_sub(waited_ns),
-        );
+            handshake_ns: options.auth_timeout_ns.saturating_sub(waited_ns),
+            writes: options.writes(),
+        };
+        let mut link = opened(&server, stream, address, Kind::Route, timers);
+        link.rtt_thresholds = options.rtt_thresholds;
         Self {
             link,
             begun,

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use natterjack_proto::Step;
@@ -11,7 +10,6 @@ use tokio::io::Ready;
 use tokio::time::timeout;
 
 use super::{Refused, ServerLink, ready};
-use crate::clock;
 use crate::conn::write::SHARE_BYTES_MIN;
 use crate::conn::{CloseReason, held};
 use crate::router::lane::Lane;
@@ -43,9 +41,7 @@ pub(crate) async fn converse(speaker: &mut impl Speaker) {
     parse(speaker);
     settle(speaker);
     while !conn.is_closed() {
-        let link = speaker.link();
-        let due = link.keepalive.deadline().min(link.deadline.unwrap_or(u64::MAX));
-        let wait = Duration::from_nanos(due.saturating_sub(clock::mono()));
+        let wait = speaker.link().time_left();
         match timeout(wait, ready(&conn)).await {
             Ok(Some(Ok(ready))) => on_ready(speaker, ready).await,
             Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),

@@ -66,8 +66,8 @@ pub(crate) async fn choose_for_move<N: Node>(
 /// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream for `reasons`.
 ///
 /// # Errors
-/// The reasons of all clusters if there is none. That refusal if `cluster` lacks servers that are only offline: a second of silence must not put a
-/// stream into another region for good.
+/// The reasons of all clusters if none has room. Only `reasons` if `cluster` lacks servers that are merely offline: a second of
+/// silence must not put a stream into another region for good.
 async fn choose_outside<N: Node>(
     node: &N,
     cluster: &str,

@@ -198,14 +198,14 @@ fn imports_of(account: &Account) -> Vec<Value> {
         let services = services.iter().map(|service| {
             let import = &service.import;
             let mut shown = json!({
-            "subject": import.subject,
-            "account": import.account,
-            "to": import.local,
-                            "local_subject": import.local,
-                            "type": "service",
-                            "invalid": false,
-                            "share": import.share,
-            "tracking": false,
+                "subject": import.subject,
+                "account": import.account,
+                "to": import.local,
+                "local_subject": import.local,
+                "type": "service",
+                "invalid": false,
+                "share": import.share,
+                "tracking": false,
             });
             if let Some(latency) = &import.latency {
                 shown["latency"] = json!({"sampling": latency.sampling, "results": latency.subject});

@@ -77,7 +77,6 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
         "open" => (true, false),
         "closed" => (false, true),
         "any" | "all" => (true, true),
-
         _ => {
             let given = query.text("state").unwrap_or_default();
             return Err(bad(format!("Error decoding state for {given}")));

@@ -154,7 +154,12 @@ impl Consumer {
                 }
                 self.done_up_to(sseq, outcome);
                 // An ack from before a reset may have a higher consumer sequence than any since.
-                let cseq = ack.consumer_seq.min(self.state.next_cseq - 1);
+                let mut cseq = ack.consumer_seq.min(self.state.next_cseq - 1);
+                // The sequence of a redelivery would lift the floor above later messages, whose acks would then be ignored.
+                let pending = &self.state.pending;
+                if ack.delivered > 1 && pending.iter().any(|later| later.sseq > sseq) {
+                    cseq = pending.get(sseq).map_or(cseq, |first| first.cseq.min(cseq));
+                }
                 self.change(Change::AckAll { sseq, cseq });
                 self.redeliver.retain(|s| *s > sseq);
                 self.redeliver_set = self.redeliver_set.split_off(&(sseq + 1));

@@ -271,3 +271,21 @@ fn after_a_crash_an_ordered_consumer_gets_a_409_and_one_message() {
     successor.publish("s.a", "second");
     assert_eq!(successor.take_deliveries().len(), 1);
 }
+
+#[test]
+fn ack_all_of_a_redelivery_leaves_later_acks_valid() {
+    let mut world = filled(3);
+    let id = world.consumer("c", |c| c.ack_policy = AckPolicy::All);
+    let pull = |world: &mut World, body: &[u8]| {
+        world.group.on_pull(id, world.now, b"in", body, &mut world.fx);
+        world.settle();
+        acks(world)
+    };
+    let first = pull(&mut world, br#"{"batch":3}"#);
+    world.ack(id, &first[0], "-NAK");
+    let all = pull(&mut world, br#"{"batch":1}"#);
+    world.ack(id, &all[3], "+ACK");
+    world.ack(id, &first[2], "+ACK");
+    let info = world.group.consumer_info(id, world.now).unwrap();
+    assert_eq!((info.num_ack_pending, info.ack_floor.stream_seq), (0, 3));
+}

@@ -1,4 +1,4 @@
-//! Auth callout: a service written with the official client decides who connects. All of it holds for nats-server as well.
+//! Auth callout: a service written with the official client decides who connects. All of it holds for nats-server 2.15.3 as well.
 
 use crate::tokens::{Operator, credentials, token, unix_s, user};
 use async_nats::{Client, ConnectOptions, HeaderMap};
@@ -142,6 +142,27 @@ fn config(service: &Service, more: &str) -> String {
         system_account: SYS
         authorization {{ timeout: 1, auth_callout {{ issuer: {issuer}, account: AUTH, auth_users: [ auth ] {more} }} }}\n"
     )
+}
+
+#[test]
+fn a_user_in_the_account_of_the_service_cannot_overhear_logins() -> Outcome {
+    run(async {
+        let mut service = Service::new("AUTH");
+        service.users = KeyPair::from_seed(&service.issuer.seed()?)?;
+        let server = Server::with_config(&config(&service, "")).await?;
+        let _requests = service.serve(connect(&server, "auth", "auth").await?).await?;
+        let login = json!({"verbose": false, "user": "bob", "pass": "x"}).to_string();
+        let mut bob = RawConnection::connect(server.address(), &login).await?;
+        for line in [
+            "SUB $SYS.REQ.USER.AUTH 1\r\n",
+            "SUB $SYS._INBOX.> 2\r\n",
+            "PUB $SYS._INBOX.a.b 0\r\n\r\n",
+        ] {
+            bob.send(line.as_bytes()).await?;
+            while !bob.line().await?.starts_with("-ERR 'Permissions Violation") {}
+        }
+        Ok(())
+    })
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::jwt::callout::{Approval, Callout, Decider, Home, Service, without_asking};
+use crate::jwt::callout::{Approval, Callout, Decider, Home, Service, without_asking, without_overhearing};
 use crate::jwt::{Admission, Entry, Expiry, Moment, Presented, Refusal, Trust};
 use crate::proxy::{Passage, Proxies};
 use crate::users::Users;
@@ -318,7 +318,7 @@ fn verified(
 fn approved(approval: &Arc<Approval>, service: &Service) -> Step {
     let mut identity = approval.identity.clone();
     if identity.account == service.account() {
-        deny_asking(&mut identity);
+        identity.permissions = Some(Arc::new(without_overhearing(identity.permissions.as_deref())));
     }
     Step::Admit(Grant {
         identity,

@@ -91,6 +91,17 @@ pub fn without_asking(permissions: Option<&Permissions>) -> Permissions {
     permissions
 }
 
+/// `permissions` without access to the requests and answers of the service, which hold other users' credentials.
+pub(crate) fn without_overhearing(permissions: Option<&Permissions>) -> Permissions {
+    let mut permissions = permissions.cloned().unwrap_or_default();
+    for rules in [&mut permissions.publish, &mut permissions.subscribe] {
+        rules
+            .deny
+            .extend([SUBJECT, "$SYS._INBOX.>"].into_iter().flat_map(Rule::parse));
+    }
+    permissions
+}
+
 /// The service that decides.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Service {

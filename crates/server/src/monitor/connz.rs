@@ -69,8 +69,8 @@ fn leaf_nodes(server: &Server, query: &Query) -> Vec<Listed> {
     listed.collect()
 }
 
-/// The connections asked for, and how many there are in that state and account.
-fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusal> {
+/// The connections asked for, in order.
+fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
     let state = &*query.text("state").unwrap_or("open").to_lowercase();
     let (open, ended) = match state {
         _ if query.text(NO_STATE).is_some() => (false, false),
@@ -108,7 +108,6 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
     if let Some(account) = query.text("acc") {
         found.retain(|l| &*l.conn.facts.lock().account.name == account);
     }
-    let total = found.len();
     let cid = query.unsigned("cid")?;
     if cid > 0 {
         found.retain(|l| l.conn.id == cid);
@@ -131,14 +130,16 @@ fn select(server: &Server, query: &Query) -> Result<(Vec<Listed>, usize), Refusa
         found.retain(|l| shown_user(&l.conn.facts.lock()).as_deref() == Some(user));
     }
     sort(&mut found, query.text("sort").unwrap_or("cid"), state)?;
-    Ok((found, total))
+    Ok(found)
 }
 
 fn sort(found: &mut [Listed], by: &str, state: &str) -> Result<(), Refusal> {
     let only = |wanted: bool, text: &str| if wanted { Ok(()) } else { Err(bad(text.to_owned())) };
+    // Ties keep this order, so that pages do not overlap.
+    found.sort_by_key(|l| l.conn.id);
     // Keys are read once: counters change meanwhile, and a sort may panic on an inconsistent order.
     match by {
-        "cid" | "start" => found.sort_by_key(|l| l.conn.id),
+        "cid" | "start" => {}
         "subs" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.subscriptions)),
         "pending" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.outbound.pending())),
         "msgs_to" => found.sort_by_cached_key(|l| std::cmp::Reverse(l.conn.outbound.counts().0)),
@@ -350,7 +351,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         detail,
     };
     let (offset, limit) = part(query)?;
-    let (found, total) = select(server, query)?;
+    let found = select(server, query)?;
     if query
         .text("acc")
         .is_some_and(|name| server.accounts.get(name).is_none())
@@ -366,7 +367,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         .collect();
     let rest = json!({
         "num_connections": shown.len(),
-        "total": total,
+        "total": found.len(),
         "offset": offset,
         "limit": limit,
         "connections": shown,

@@ -107,6 +107,8 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     totals.avg_fanout = fanout;
     let count = |n: i64| usize::try_from(n).unwrap_or(0);
     let total = list.len();
+    // Pages must not overlap.
+    list.sort_by_cached_key(|one| (one["cid"].as_u64(), one["sid"].as_str().map(str::to_owned)));
     let shown: Vec<Value> = list.into_iter().skip(count(offset)).take(count(limit)).collect();
     let mut page = Map::new();
     extend(&mut page, figures(&totals));

@@ -10,6 +10,7 @@ mod leafnodes_routing;
 mod leafnodes_websocket;
 mod link_options;
 mod replies;
+mod reserved_subjects;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

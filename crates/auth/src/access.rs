@@ -197,6 +197,10 @@ pub fn decide(
     if action == Action::Subscribe && queue == Some(SYSTEM_QUEUE) && CLIENTS.contains(&party) {
         return Verdict::Reserved;
     }
+    // Not in the table, whose prefixes count as internal on links: the answer would be a request on the publisher's behalf.
+    if action == Action::Reply && subject.starts_with(b"$JS.") && CLIENTS.contains(&party) {
+        return Verdict::Reserved;
+    }
     match (request.treatment(subject), permissions) {
         (Some((Treatment::Reserved, _)), _) => Verdict::Reserved,
         (Some((Treatment::Exempt, _)), _) | (_, None) => Verdict::Allowed,

@@ -84,7 +84,7 @@ mod tests {
             for subject in ["_GR_.a.b", "$GR.a", "$NRG.x"] {
                 assert_eq!(ask(Operation::Publish, subject, None), Verdict::Reserved);
             }
-            for reply in ["$JS.ACK.S.C.1", "_R_.x", "_GR_.x", "$GR.x"] {
+            for reply in ["$JS.ACK.S.C.1", "$JS.API.INFO", "_R_.x", "_GR_.x", "$GR.x"] {
                 assert_eq!(ask(Operation::Reply, reply, None), Verdict::Reserved);
             }
             assert_eq!(ask(Operation::Publish, "$JS.ACK.S.C.1", None), Verdict::Allowed);

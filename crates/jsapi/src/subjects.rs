@@ -271,9 +271,63 @@ pub fn check_name(name: &str) -> Result<(), NameProblem> {
     Ok(())
 }
 
+/// Whether a message on `subject` is an API request, in any domain.
+#[doc(hidden)]
+#[must_use]
+pub fn is_api_request(subject: &[u8]) -> bool {
+    let Some(rest) = subject.strip_prefix(b"$JS.") else {
+        return false;
+    };
+    let mut tokens = rest.split(|byte| *byte == b'.');
+    match tokens.next() {
+        Some(b"API") => true,
+        Some(b"ACK" | b"FC" | b"SNAPSHOT" | b"EVENT") => false,
+        _ => tokens.next() == Some(b"API"),
+    }
+}
+
+/// Whether servers act on or route messages on `subject` specially. JetStream sends no user's data there: it would bypass that
+/// user's permissions.
+#[doc(hidden)]
+#[must_use]
+pub fn is_reserved_destination(subject: &[u8]) -> bool {
+    let prefixes = [
+        "_R_.",
+        "_GR_.",
+        "$JS.ACK.",
+        "$JS.FC.",
+        "$JS.SNAPSHOT.",
+        "$JS.EVENT.",
+    ];
+    is_api_request(subject)
+        || prefixes
+            .iter()
+            .any(|prefix| subject.starts_with(prefix.as_bytes()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reserved_subjects() {
+        for (subject, wanted) in [
+            ("$JS.API.INFO", (true, true)),
+            ("$JS.hub.API.INFO", (true, true)),
+            ("$JS.ACK.API.c.1.1.1.0.0", (false, true)),
+            ("$JS.EVENT.ADVISORY.API", (false, true)),
+            ("_R_.a.b", (false, true)),
+            ("$JS.M.abc", (false, false)),
+            ("JS.API.INFO", (false, false)),
+        ] {
+            let bytes = subject.as_bytes();
+            assert_eq!(
+                (is_api_request(bytes), is_reserved_destination(bytes)),
+                wanted,
+                "{subject}"
+            );
+        }
+    }
 
     #[test]
     fn calls() {

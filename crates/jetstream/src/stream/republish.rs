@@ -2,6 +2,7 @@
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::headers;
+use natterjack_jsapi::subjects::is_reserved_destination;
 use natterjack_store::{RecordView, Seq};
 use natterjack_subject::is_valid_publish;
 
@@ -17,7 +18,7 @@ impl Stream {
         let Some(subject) = transform.apply(record.subject(), &mut || random) else {
             return;
         };
-        if !is_valid_publish(&subject) {
+        if !is_valid_publish(&subject) || is_reserved_destination(&subject) {
             return;
         }
         let headers_only = self.config.republish.as_ref().is_some_and(|r| r.headers_only);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use natterjack_auth::jwt::Admission;
 use natterjack_config::cluster::Compression;
 use natterjack_config::leafnodes::Remote;
+use natterjack_jsapi::subjects::is_api_request;
 use natterjack_proto::encode;
 use natterjack_proto::leaf::LeafInfo;
 use natterjack_proto::quote::quote;
@@ -95,6 +96,14 @@ pub(super) fn log_end(conn: &Conn, remote: Option<&str>) {
         conn.label(),
         reason.text()
     );
+}
+
+/// The subject on which an answer to `reply` ends up.
+fn behind_origin(mut reply: &[u8]) -> &[u8] {
+    while let Some(origin) = Origin::parse(reply) {
+        reply = origin.reply;
+    }
+    reply
 }
 
 /// Keeps the JetStream systems of both servers apart, unless they are one or the account's JetStream is on the other side.
@@ -365,6 +374,8 @@ impl Task {
         self.leaf.account.leafs.received.add_one(message.body.len());
         let mapped = self.lane.mapped(subject);
         let mut routed = routed(message, shared, Via::Leaf(&self.leaf));
+        // The answer would be an API request that the link's permissions never see.
+        routed.reply = routed.reply.filter(|reply| !is_api_request(behind_origin(reply)));
         // Noting a reply subject diverts the next messages on it to this connection, which must be allowed to get them.
         if routed
             .reply

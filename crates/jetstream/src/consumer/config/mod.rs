@@ -7,7 +7,7 @@ mod policy;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
-use natterjack_jsapi::subjects::{NAME_BYTES_MAX, NameProblem, check_name};
+use natterjack_jsapi::subjects::{NAME_BYTES_MAX, NameProblem, check_name, is_reserved_destination};
 use natterjack_jsapi::{ApiError, Nanos, errors, versioning};
 use natterjack_subject::index::any_covered;
 use natterjack_subject::{collides, is_literal, is_valid_subject};
@@ -155,7 +155,7 @@ fn check_direct(config: &ConsumerConfig) -> Result<(), ApiError> {
 fn check_push(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
     let deliver = config.deliver_subject.as_bytes();
     when(
-        !is_valid_subject(deliver),
+        !is_valid_subject(deliver) || is_reserved_destination(deliver),
         errors::CONSUMER_INVALID_DELIVER_SUBJECT,
     )?;
     when(!is_literal(deliver), errors::CONSUMER_DELIVER_TO_WILDCARDS)?;

@@ -185,3 +185,19 @@ fn messages_of_a_stream_that_persists_later_wait_for_no_disk() {
         world.write(proposal);
     }
 }
+
+#[test]
+fn nothing_is_republished_to_the_api() {
+    let mut world = World::new(|c| {
+        c.republish = Some(Republish {
+            src: "s.>".into(),
+            dest: "$JS.>".into(),
+            ..Republish::default()
+        });
+    });
+    world.publish("s.API.STREAM.DELETE.T", "");
+    world.publish("s.harmless", "");
+    let sent = world.fx.sent.iter().map(|sent| sent.0.as_str());
+    let republished: Vec<_> = sent.filter(|to| to.starts_with("$JS.")).collect();
+    assert_eq!(republished, ["$JS.harmless"]);
+}

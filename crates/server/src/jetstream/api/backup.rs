@@ -6,6 +6,7 @@ use natterjack_jetstream::archive::Packer;
 use natterjack_jetstream::stream::check_restore;
 use natterjack_jsapi::request::{Restore, Snapshot};
 use natterjack_jsapi::stream::StreamConfig;
+use natterjack_jsapi::subjects::is_reserved_destination;
 use natterjack_jsapi::{ApiError, errors, response};
 use natterjack_subject::is_valid_literal;
 
@@ -37,7 +38,8 @@ impl ApiTask {
         }
         let stream = self.stream(name).ok_or(errors::STREAM_NOT_FOUND)?;
         let asked: Snapshot = request.parse("JSApiStreamSnapshotRequest", self.account.strict())?;
-        if !is_valid_literal(asked.deliver_subject.as_bytes()) {
+        let deliver = asked.deliver_subject.as_bytes();
+        if !is_valid_literal(deliver) || is_reserved_destination(deliver) {
             return Err(errors::SNAPSHOT_DELIVER_SUBJECT_INVALID);
         }
         let consumers = !asked.no_consumers;

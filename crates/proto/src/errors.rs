@@ -68,6 +68,11 @@ pub enum ServerError {
         /// The subscription id.
         sid: Vec<u8>,
     },
+    /// More tokens than `max_subscription_tokens`.
+    SubscribeTooManyTokens {
+        /// The subject.
+        subject: Vec<u8>,
+    },
     /// Queue subscription taken away by a changed configuration.
     QueueSubscriptionRevoked {
         /// The subject.
@@ -76,11 +81,6 @@ pub enum ServerError {
         queue: Box<[u8]>,
         /// The subscription id.
         sid: Box<[u8]>,
-    },
-    /// More tokens than `max_subscription_tokens`.
-    SubscribeTooManyTokens {
-        /// The subject.
-        subject: Vec<u8>,
     },
 }
 

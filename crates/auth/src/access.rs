@@ -197,7 +197,7 @@ pub fn decide(
     if action == Action::Subscribe && queue == Some(SYSTEM_QUEUE) && CLIENTS.contains(&party) {
         return Verdict::Reserved;
     }
-    // Not in the table, whose prefixes count as internal on links: the answer would be a request on the publisher's behalf.
+    // The reply would call JetStream on the publisher's behalf. Not in `PREFIXES`, which also defines `is_internal`.
     if action == Action::Reply && subject.starts_with(b"$JS.") && CLIENTS.contains(&party) {
         return Verdict::Reserved;
     }

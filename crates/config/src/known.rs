@@ -43,7 +43,7 @@ const READ_APART: &[&str] = &[
     "remote_syslog",
 ];
 
-/// The warning about a key or flag of Go's profiler.
+/// The warning that a profiling option, such as `prof_port`, is ignored.
 pub(crate) fn no_profiler(name: &str) -> String {
     format!("{name:?} is ignored: there is no Go profiler")
 }

@@ -227,7 +227,7 @@ impl ServerLink {
         Some(deadline.saturating_sub(self.conn.outbound.blocked_since()?.elapsed()))
     }
 
-    /// Time until [`Self::on_time`] has something to do.
+    /// Time until the next ping, handshake or write deadline.
     fn time_left(&self) -> Duration {
         let due = self.keepalive.deadline().min(self.deadline.unwrap_or(u64::MAX));
         let left = Duration::from_nanos(due.saturating_sub(clock::mono()));

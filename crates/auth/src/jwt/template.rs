@@ -45,7 +45,7 @@ impl For<'_> {
         })
     }
 
-    /// Everything that `text` may become. A place that is repeated has the same value throughout a subject.
+    /// Everything that `text` may become. A repeated placeholder has the same value throughout a subject.
     fn each(self, text: &str) -> Option<Vec<String>> {
         // Each subject so far, with the values that it has chosen.
         let mut made = vec![(String::new(), BTreeMap::<&str, usize>::new())];

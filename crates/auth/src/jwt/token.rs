@@ -45,7 +45,7 @@ pub enum JwtError {
     Kind(&'static str),
 }
 
-/// Names of the kinds of keys that begin with `letters`.
+/// Names of the nkey types with the prefixes in `letters`.
 fn key_kinds(letters: &str) -> String {
     let kinds = [
         ('A', "account"),

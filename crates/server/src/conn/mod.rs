@@ -349,7 +349,7 @@ impl Conn {
         self.headers.load(Ordering::Relaxed)
     }
 
-    /// Sets whether another server gets the headers of messages.
+    /// Sets whether the remote server supports message headers.
     pub(crate) fn set_headers(&self, headers: bool) {
         self.headers.store(headers, Ordering::Relaxed);
     }

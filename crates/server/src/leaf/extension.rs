@@ -29,7 +29,7 @@ enum State {
     Undecided,
     /// This server keeps its own JetStream.
     Separate,
-    /// It has joined the hubs with these cluster names.
+    /// This server extends the JetStream of these hub clusters.
     Extending(BTreeSet<String>),
 }
 

@@ -57,7 +57,7 @@ pub(super) struct Subscription {
     pub(super) qos: QoS,
     /// Its own subscriptions: one subject, or for `a/#` also `a`.
     pub(super) live: Vec<Arc<Sub>>,
-    /// Takes the place of a consumer's number for its retained messages.
+    /// Pseudo consumer id under which its retained messages are tracked in flight.
     pub(super) retained: u32,
 }
 

@@ -26,7 +26,7 @@ const REPLICAS_MAX: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     exist: bool,
-    /// Set when the stream of sessions is created, until those of old nats-servers are in it.
+    /// Whether legacy per-session streams must still be migrated into the new session stream.
     needs_transfer: bool,
 }
 

@@ -51,7 +51,7 @@ pub(super) struct Paths {
 
 impl Paths {
     /// Adds announced paths, the most likely one first. Some earlier ones stay, since a route by gossip may lack the credentials of
-    /// a configured one. A path to one run of a server stays only if it is announced again.
+    /// a configured one. Legacy and tunnel paths end with the peer's restart, so they stay only if announced again.
     pub(super) fn update(&mut self, paths: Vec<Path>) {
         let mut spare = EARLIER_MAX;
         self.all.retain(|path| {

@@ -109,7 +109,7 @@ impl<R: Clone> Members<R> {
                 replaces,
             });
         }
-        // Replication knows servers by name. Any other may be back before its old routes have gone stale.
+        // JetStream servers need unique names. Others may restart and reconnect before their old routes time out.
         let is_twin = |other: &RouteInfo| other.server_name == info.server_name && !other.nj_raft.is_empty();
         if !info.nj_raft.is_empty() && self.remotes.values().any(|remote| is_twin(&remote.info)) {
             return Err(Surplus::SameName);

@@ -155,7 +155,7 @@ impl Task {
     ) -> Self {
         let options = cluster.current();
         let ping_max = options.ping_max.unwrap_or(server.options.limits.ping_max);
-        // An interval that the cluster leaves at its upper limit follows a shorter one of the server.
+        // Without `cluster.ping_interval`, a shorter top-level `ping_interval` applies.
         let interval_ns = match options.ping_interval_ns {
             PING_INTERVAL_NS_MAX => server.options.limits.ping_interval_ns.min(PING_INTERVAL_NS_MAX),
             own => own,

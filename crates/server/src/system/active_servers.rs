@@ -14,7 +14,7 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 use crate::server::Server;
 
-/// A server counts no more once it has missed three reports.
+/// A server is no longer counted after three missed STATSZ reports.
 const SILENCE_MAX: Duration = Duration::from_secs(35);
 const SERVERS_MAX: usize = 16_384;
 /// The length of a server's public key.

@@ -67,7 +67,7 @@ pub(crate) fn feature_flags(options: &natterjack_config::Options) -> Value {
     features.into()
 }
 
-/// The user of a connection in pages and events: the one that it logged in as, or else the one that its CONNECT names.
+/// The user name for monitoring and events: the authenticated user, or else the one in CONNECT.
 pub(crate) fn shown_user(facts: &Facts) -> Option<String> {
     facts.user.clone().or_else(|| named_by(&facts.connect, None))
 }

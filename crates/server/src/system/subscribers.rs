@@ -42,7 +42,7 @@ struct CountRequest {
 }
 
 impl CountRequest {
-    /// Counts the subscriptions of clients and leaf nodes that match a literal subject, or lie within a wildcard.
+    /// Counts client and leaf node subscriptions that match the subject, or are a subset of it if it has wildcards.
     fn count(&self, account: &Account) -> u64 {
         let subject = self.subject.as_bytes();
         if !is_valid_subject(subject) {

@@ -143,7 +143,8 @@ pub fn check_create(name: &str, request: &StreamRequest, context: &Context<'_>) 
     check_create_with(name, request, context, |_| Ok(()))
 }
 
-/// As [`check_create`] on a single server, where a lack of room for `max_bytes` comes before mistakes in the configuration.
+/// Like [`check_create`], but calls `has_room` before validating the configuration. A standalone nats-server reports
+/// insufficient storage for `max_bytes` first.
 ///
 /// # Errors
 /// The first refusal, in nats-server's order.

@@ -54,7 +54,7 @@ impl Introduction {
         }
     }
 
-    /// The server, unless it belongs to this cluster, whose channels are opened as routes are.
+    /// Its identity, unless it is invalid or in this cluster, whose servers connect directly.
     fn outsider(self, peers: &Peers) -> Option<Identity> {
         let Self { id, name, cluster } = self;
         let is_valid = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());

@@ -32,7 +32,7 @@ const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Packet {
     #[prost(fixed64, tag = "1")]
     pub(super) tunnel: u64,
-    /// Set in the packet that opens the tunnel, which has nothing else.
+    /// The caller's identity. Set only in the first packet, which carries no data.
     #[prost(message, optional, tag = "2")]
     pub(super) opener: Option<Introduction>,
     /// Bytes sent before `data`.

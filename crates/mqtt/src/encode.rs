@@ -1,20 +1,20 @@
-//! Packets of a server, as bytes appended to a buffer.
+//! Encodes the packets that a server sends, appending them to a buffer.
 
 use crate::QoS;
 
-/// CONNACK: welcome.
+/// CONNACK return code: connection accepted.
 pub const ACCEPTED: u8 = 0;
-/// CONNACK: another version of the protocol.
+/// CONNACK return code: unacceptable protocol version.
 pub const BAD_VERSION: u8 = 1;
-/// CONNACK: a client id that is not taken.
+/// CONNACK return code: client id rejected.
 pub const BAD_ID: u8 = 2;
-/// CONNACK: malformed credentials.
+/// CONNACK return code: malformed user name or password.
 pub const BAD_USER: u8 = 4;
-/// CONNACK: wrong credentials.
+/// CONNACK return code: not authorized.
 pub const NOT_AUTHORIZED: u8 = 5;
-/// CONNACK of nats-server: a will with QoS 2 where that is refused.
+/// CONNACK return code specific to nats-server: the will has QoS 2, which the configuration rejects.
 pub const QOS2_WILL_REFUSED: u8 = 0x10;
-/// SUBACK: refused.
+/// SUBACK return code: the subscription failed.
 pub const SUBSCRIPTION_REFUSED: u8 = 0x80;
 
 /// PINGRESP.
@@ -31,21 +31,22 @@ pub const PUBCOMP: u8 = 0x70;
 const SUBACK: u8 = 0x90;
 const UNSUBACK: u8 = 0xb0;
 
-/// The largest length a packet can say, bytes.
+/// Largest value of a packet's Remaining Length field, in bytes.
 pub const REMAINING_MAX: usize = 268_435_455;
 
-/// CONNACK.
+/// Appends a CONNACK.
 pub fn connack(out: &mut Vec<u8>, session_present: bool, code: u8) {
     out.extend_from_slice(&[0x20, 2, u8::from(session_present), code]);
 }
 
-/// Appends an answer that carries only a packet identifier: [`PUBACK`] and the packets that follow it.
+/// Appends an acknowledgement that carries only a packet identifier. `kind` is [`PUBACK`], [`PUBREC`], [`PUBREL`] or
+/// [`PUBCOMP`].
 pub fn answer(out: &mut Vec<u8>, kind: u8, id: u16) {
     out.extend_from_slice(&[kind, 2]);
     out.extend_from_slice(&id.to_be_bytes());
 }
 
-/// SUBACK with a code for each filter.
+/// Appends a SUBACK with one return code per filter.
 pub fn suback(out: &mut Vec<u8>, id: u16, codes: &[u8]) {
     out.push(SUBACK);
     length(out, 2 + codes.len());
@@ -53,7 +54,7 @@ pub fn suback(out: &mut Vec<u8>, id: u16, codes: &[u8]) {
     out.extend_from_slice(codes);
 }
 
-/// UNSUBACK.
+/// Appends an UNSUBACK.
 pub fn unsuback(out: &mut Vec<u8>, id: u16) {
     answer(out, UNSUBACK, id);
 }
@@ -61,17 +62,18 @@ pub fn unsuback(out: &mut Vec<u8>, id: u16) {
 /// Options of an outgoing PUBLISH.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Delivery {
-    /// Its QoS.
+    /// Quality of service.
     pub qos: QoS,
-    /// Whether it was retained.
+    /// The RETAIN flag.
     pub retain: bool,
-    /// Whether the client may know it already.
+    /// The DUP flag: the client may have received the message before.
     pub dup: bool,
-    /// Its packet identifier, for QoS 1 and 2.
+    /// Packet identifier, for QoS 1 and 2.
     pub id: u16,
 }
 
-/// Everything of a PUBLISH before its payload of `len` bytes. `false` when the packet would be longer than packets can be.
+/// Appends the headers of a PUBLISH whose payload has `len` bytes. Returns `false` if the topic or the packet is too
+/// long for MQTT.
 #[must_use]
 pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], how: Delivery, len: usize) -> bool {
     let with_id = how.qos != QoS::AtMostOnce;
@@ -92,7 +94,7 @@ pub fn publish_head(out: &mut Vec<u8>, topic: &[u8], how: Delivery, len: usize) 
     true
 }
 
-/// A length in groups of seven bits.
+/// Appends `len` as a variable-length integer, seven bits per byte.
 fn length(out: &mut Vec<u8>, mut len: usize) {
     loop {
         let low = u8::try_from(len & 0x7f).unwrap_or(0);

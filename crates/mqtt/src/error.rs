@@ -1,8 +1,8 @@
-//! Reasons to refuse a packet, worded as nats-server logs them.
+//! Errors for invalid packets, worded as nats-server logs them.
 
 use std::fmt::{self, Display, Formatter, Write as _};
 
-/// Bytes as Go's `%q` shows a text.
+/// Displays bytes as a quoted string, like Go's `%q`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Quoted(Vec<u8>);
 
@@ -37,12 +37,12 @@ impl Display for Quoted {
     }
 }
 
-/// A field that a packet ends before, and whether it would have been a single byte.
+/// The field at which a truncated packet ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Missing {
-    /// Its name.
+    /// Name of the field.
     pub field: &'static str,
-    /// Whether it is one byte long.
+    /// Whether the field is a single byte, which changes the wording of the error.
     pub is_byte: bool,
 }
 
@@ -53,132 +53,132 @@ impl Display for Missing {
     }
 }
 
-/// Why a packet was refused. The connection ends by it.
+/// Why a packet was rejected. Each of these errors closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PacketError {
-    /// The length takes more than four bytes.
+    /// The Remaining Length field is longer than four bytes.
     #[error("malformed variable int")]
     Length,
-    /// The message is larger than the server takes.
+    /// The message exceeds the maximum payload.
     #[error("maximum payload exceeded: {size} vs {max}")]
     TooLarge {
-        /// Bytes of the message.
+        /// Size of the message, in bytes.
         size: usize,
-        /// Bytes it may have.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// Something else came before CONNECT.
+    /// The first packet is not a CONNECT.
     #[error("the first packet should be a CONNECT (16), got {0}")]
     NotConnect(u8),
-    /// A web request.
+    /// An HTTP request on the MQTT port.
     #[error("MQTT clients over websocket must connect to the Websocket port, not the MQTT port")]
     Http,
     /// A second CONNECT.
     #[error("received a second CONNECT packet")]
     SecondConnect,
-    /// A type that only servers send, or that does not exist.
+    /// An unknown packet type, or one that only servers send.
     #[error("received unknown packet type {0}")]
     UnknownType(u8),
-    /// Wrong flags beside the type.
+    /// Invalid flags in the fixed header.
     #[error("invalid fixed header flags {flags:x} for packet type {kind:x}")]
     Flags {
         /// The flags.
         flags: u8,
-        /// The type.
+        /// The packet type.
         kind: u8,
     },
-    /// Wrong length of a packet whose length is fixed.
+    /// Wrong Remaining Length for a packet type of fixed size.
     #[error("invalid remaining length {len} for packet type {kind:x}")]
     RemainingLength {
         /// The length.
         len: usize,
-        /// The type.
+        /// The packet type.
         kind: u8,
     },
-    /// The packet ends too early.
+    /// The packet is truncated.
     #[error("{0}")]
     Missing(Missing),
-    /// A text that is no UTF-8.
+    /// A string is not valid UTF-8.
     #[error("invalid utf8 for {field} {text}")]
     Utf8 {
-        /// The field.
+        /// Name of the field.
         field: &'static str,
-        /// Its bytes.
+        /// Content of the field.
         text: Quoted,
     },
-    /// A text with a null character.
+    /// A string contains a null character.
     #[error("invalid null character in {field} {text}")]
     Null {
-        /// The field.
+        /// Name of the field.
         field: &'static str,
-        /// Its bytes.
+        /// Content of the field.
         text: Quoted,
     },
-    /// The name of the protocol before 3.1.1.
+    /// The protocol name is that of a version before 3.1.1.
     #[error("older protocol {0} not supported")]
     OldProtocol(Quoted),
-    /// Another protocol.
+    /// Unknown protocol name.
     #[error("expected connect packet with protocol name \"MQTT\", got {0}")]
     Protocol(Quoted),
-    /// Another version of the protocol.
+    /// Unsupported protocol level.
     #[error("unacceptable protocol version of {0}")]
     Version(u8),
-    /// The reserved flag of CONNECT.
+    /// The reserved flag of CONNECT is set.
     #[error("connect flags reserved bit not set to 0")]
     Reserved,
     /// A will with QoS 3.
     #[error("if Will flag is set to 1, Will QoS can be 0, 1 or 2, got {0}")]
     WillQoS(u8),
-    /// A QoS for no will.
+    /// Will QoS is set without a will.
     #[error("if Will flag is set to 0, Will QoS must be 0 too, got {0}")]
     NoWillQoS(u8),
-    /// No will, to be retained.
+    /// Will Retain is set without a will.
     #[error("if Will flag is set to 0, Will Retain flag must be 0 too")]
     NoWillRetain,
-    /// A password of nobody.
+    /// A password without a user name.
     #[error("password flag set but username flag is not")]
     PasswordOnly,
-    /// No name for a session that is to stay.
+    /// An empty client id for a persistent session.
     #[error("when client ID is empty, clean session flag must be set to 1")]
     EmptyId,
-    /// A client id that could not be part of a subject.
+    /// The client id is not a valid subject token.
     #[error("invalid character in client ID {0}")]
     IdCharacter(Quoted),
-    /// A will for nobody.
+    /// The will has an empty topic.
     #[error("empty Will topic not allowed")]
     EmptyWillTopic,
-    /// A user without a name.
+    /// The user name is empty.
     #[error("empty user name not allowed")]
     EmptyUser,
-    /// QoS 3.
+    /// A PUBLISH with QoS 3.
     #[error("QoS={0} is invalid in MQTT")]
     QoS(u8),
-    /// A topic that is no subject.
+    /// The topic cannot be converted to a subject.
     #[error("{0}")]
     Topic(#[from] crate::topic::TopicError),
-    /// A message without a topic.
+    /// A PUBLISH with an empty topic.
     #[error("topic cannot be empty")]
     EmptyTopic,
-    /// Packet identifier 0 where there must be one.
+    /// A required packet identifier is 0.
     #[error("packet identifier cannot be 0")]
     ZeroId,
-    /// The same for a message.
+    /// A PUBLISH with QoS 1 or 2 has packet identifier 0.
     #[error("with QoS={0}, packet identifier cannot be 0")]
     ZeroPublishId(u8),
-    /// A request for nothing.
+    /// A SUBSCRIBE or UNSUBSCRIBE without filters.
     #[error("{0} protocol must contain at least 1 topic filter")]
     NoFilter(&'static str),
     /// An empty filter.
     #[error("topic filter cannot be empty")]
     EmptyFilter,
-    /// QoS 3 for a subscription.
+    /// A subscription requests a QoS above 2.
     #[error("subscribe QoS value must be 0, 1 or 2, got {0}")]
     SubscribeQoS(u8),
 }
 
 impl PacketError {
-    /// Return code that the client gets for its CONNECT; most refusals have none.
+    /// The CONNACK return code for this error. Most errors close the connection without a CONNACK.
     #[must_use]
     pub const fn return_code(&self) -> Option<u8> {
         match self {

@@ -1,44 +1,44 @@
-//! Messages with QoS 1 and 2 on their way to one client. They come from consumers of a stream; each is acknowledged there once
-//! the client has it.
+//! Tracks the QoS 1 and 2 messages in flight to one client. They come from JetStream consumers, and each is
+//! acknowledged to its consumer once the client has received it.
 //!
 //! ```text
 //!   QoS 1   publish ──▶ acknowledged                              (PUBLISH, PUBACK)
 //!   QoS 2   publish ──▶ received ──▶ released ──▶ completed       (PUBLISH, PUBREC, PUBREL, PUBCOMP)
 //! ```
-//! Between `received` and `completed` the release is a stored message itself, so that it outlives the connection.
+//! Between `received` and `completed` the PUBREL is itself stored in a stream, so that it survives a reconnect.
 
 use std::collections::HashMap;
 
 use crate::QoS;
 
-/// Packet identifiers there are, which is how many messages can be on their way to a client.
+/// Number of packet identifiers, which limits the messages in flight to one client.
 pub const IDS: u16 = u16::MAX;
 
-/// The place of a message: a consumer, by a number of the caller's, and the sequence in the stream.
+/// Identifies a message by its consumer and stream sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Origin {
-    /// The consumer.
+    /// The consumer, as numbered by the caller.
     pub consumer: u32,
-    /// The sequence.
+    /// The stream sequence.
     pub sequence: u64,
 }
 
-/// Progress of a message.
+/// State of an in-flight message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
-    /// Sent to the client; `ack` is the subject by which its stream learns that the client has it.
+    /// PUBLISH was sent; `ack` is the JetStream ack subject of the message.
     Sent {
         origin: Origin,
         qos: QoS,
         ack: Box<[u8]>,
     },
-    /// The client has it, and the release is being stored.
+    /// PUBREC was received, and the PUBREL is being stored.
     Received,
-    /// Released; `ack` acknowledges the stored release.
+    /// PUBREL was sent; `ack` is the JetStream ack subject of the stored PUBREL.
     Released { ack: Box<[u8]> },
 }
 
-/// Messages on their way to one client, by packet identifier.
+/// The messages in flight to one client, by packet identifier.
 #[derive(Debug, Default)]
 pub struct Flights {
     stages: HashMap<u16, Stage>,
@@ -46,11 +46,12 @@ pub struct Flights {
 }
 
 impl Flights {
-    /// A message is about to be sent; `ack` is where it is acknowledged. Gives its packet identifier: the one it had before if
-    /// it is sent again. `None` when all are in use; the message comes again later.
+    /// Registers a message that is about to be sent, with its JetStream ack subject `ack`. Returns its packet
+    /// identifier, which stays the same on redelivery. Returns `None` if all identifiers are in use; the message is
+    /// redelivered later.
     ///
-    /// Identifiers follow from the sequence, so that a message has the same one after a new connection or a restart, unless
-    /// somebody else has it by then.
+    /// Identifiers are derived from the sequence, so a message keeps its identifier across a reconnect or a restart,
+    /// unless another message has taken it by then.
     pub fn publish(&mut self, origin: Origin, qos: QoS, ack: &[u8]) -> Option<u16> {
         let stage = Stage::Sent {
             origin,
@@ -86,20 +87,20 @@ impl Flights {
         self.ids.len()
     }
 
-    /// The client has a message with QoS 1. Gives where to acknowledge it.
+    /// Handles a PUBACK. Returns the ack subject of the QoS 1 message.
     pub fn acknowledged(&mut self, id: u16) -> Option<Box<[u8]>> {
         self.take_sent(id, QoS::AtLeastOnce)
     }
 
-    /// The client has a message with QoS 2: its release is to be stored, and then the message to be acknowledged at what this
-    /// gives. `None` when the message is not known, or the client said so before.
+    /// Handles a PUBREC. Returns the ack subject of the QoS 2 message, which the caller acknowledges after storing the
+    /// PUBREL. Returns `None` if the message is unknown or the PUBREC is a duplicate.
     pub fn received(&mut self, id: u16) -> Option<Box<[u8]>> {
         let ack = self.take_sent(id, QoS::ExactlyOnce)?;
         self.stages.insert(id, Stage::Received);
         Some(ack)
     }
 
-    /// Whether the client waits for the release of a message.
+    /// Whether message `id` has had its PUBREC, but not yet its PUBCOMP.
     #[must_use]
     pub fn is_received(&self, id: u16) -> bool {
         matches!(
@@ -108,7 +109,7 @@ impl Flights {
         )
     }
 
-    /// The stored release of a message has come and goes to the client; `ack` is where it is acknowledged.
+    /// Records that the stored PUBREL of message `id` is being sent to the client; `ack` is the PUBREL's ack subject.
     pub fn released(&mut self, id: u16, ack: &[u8]) {
         let before = self.stages.insert(id, Stage::Released { ack: ack.into() });
         if let Some(Stage::Sent { origin, .. }) = before {
@@ -116,11 +117,11 @@ impl Flights {
         }
     }
 
-    /// The client has had the release of a message. Gives where to acknowledge that.
+    /// Handles a PUBCOMP. Returns the ack subject of the stored PUBREL.
     pub fn completed(&mut self, id: u16) -> Option<Box<[u8]>> {
         match self.stages.remove(&id)? {
             Stage::Released { ack } => Some(ack),
-            // Its release is still on its way.
+            // The stored PUBREL has not been delivered yet.
             Stage::Received => None,
             sent @ Stage::Sent { .. } => {
                 self.stages.insert(id, sent);
@@ -129,7 +130,7 @@ impl Flights {
         }
     }
 
-    /// Forgets the messages of a consumer that has ended.
+    /// Drops the messages of a consumer that was removed.
     pub fn forget(&mut self, consumer: u32) {
         let stages = &mut self.stages;
         self.ids.retain(|origin, id| {
@@ -141,8 +142,8 @@ impl Flights {
         });
     }
 
-    /// Subjects that acknowledge messages and releases which the client has not answered, in the order in which the messages
-    /// were stored.
+    /// Ack subjects of the messages and PUBRELs that the client has not acknowledged: PUBRELs first, then messages in
+    /// stream order.
     #[must_use]
     pub fn unanswered(&self) -> Vec<&[u8]> {
         let mut waiting: Vec<_> = self
@@ -158,13 +159,13 @@ impl Flights {
         waiting.into_iter().map(|(_, ack)| ack).collect()
     }
 
-    /// Messages on their way.
+    /// Number of messages in flight.
     #[must_use]
     pub fn len(&self) -> usize {
         self.stages.len()
     }
 
-    /// Whether nothing is on its way.
+    /// Whether no message is in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.stages.is_empty()

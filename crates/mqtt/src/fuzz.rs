@@ -1,11 +1,11 @@
-//! Entry point for fuzzers: any bytes, no panic, and the same outcome for every chunking.
+//! Entry point for fuzzers: no input may panic, and the result must not depend on how the input is split into reads.
 
 use crate::{Packet, Parser, Step, topic};
 
-/// Parses `input` whole, then once more a byte at a time, and compares what came out.
+/// Parses `input` in one piece, then again one byte at a time, and compares the results.
 ///
 /// # Panics
-/// When the two disagree: that is the finding.
+/// If the results differ.
 pub fn fuzz_one(input: &[u8]) {
     let parser = Parser { max_payload: 1 << 20 };
     let mut whole = Vec::new();
@@ -55,7 +55,7 @@ pub fn fuzz_one(input: &[u8]) {
     assert_eq!((whole, ended), (growing, failed), "chunking changed the outcome");
 }
 
-/// Topics that were accepted come back from their subjects.
+/// Checks that an accepted topic survives the round trip through its subject.
 fn check(packet: &Packet<'_>) {
     if let Packet::Publish(publish) = packet {
         let mut back = Vec::new();

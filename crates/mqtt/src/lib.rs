@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   socket bytes ──▶ Parser ──▶ Packet (borrowed)          topic  ──▶ topic::to_subject   ──▶ NATS
-//!   answers      ──▶ encode ──▶ bytes appended             subject ─▶ topic::from_subject ──▶ MQTT
+//!   responses    ──▶ encode ──▶ bytes appended             subject ─▶ topic::from_subject ──▶ MQTT
 //! ```
 //!
-//! Nothing here opens a socket, reads a clock or keeps input. [`flight`] tracks the messages in flight to a client;
-//! [`record`] has the stored form of sessions and their messages.
+//! Nothing here opens a socket, reads a clock or buffers input. [`flight`] tracks the messages in flight to a client;
+//! [`record`] defines how sessions and their messages are stored.
 #![forbid(unsafe_code)]
 
 pub mod encode;
@@ -21,7 +21,7 @@ pub mod topic;
 pub use error::PacketError;
 pub use packet::{Connect, Filter, Packet, Parser, Publish, Refused, Step, Will};
 
-/// Quality of service: how surely a message arrives.
+/// Quality of service: the delivery guarantee of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum QoS {
     /// At most once.
@@ -34,7 +34,7 @@ pub enum QoS {
 }
 
 impl QoS {
-    /// The level of a number, if there is one.
+    /// Converts 0, 1 or 2 to a QoS.
     #[must_use]
     pub const fn from_number(n: u8) -> Option<Self> {
         match n {
@@ -45,7 +45,7 @@ impl QoS {
         }
     }
 
-    /// Its number.
+    /// The QoS as 0, 1 or 2.
     #[must_use]
     pub const fn number(self) -> u8 {
         match self {

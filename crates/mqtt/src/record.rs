@@ -1,4 +1,5 @@
-//! Records of a server: sessions, and the headers by which messages keep their QoS on their way through streams.
+//! The stored form of MQTT state: stream names, subjects, session records, and the headers that carry a message's QoS
+//! through streams.
 
 use std::collections::BTreeMap;
 
@@ -9,41 +10,41 @@ use crate::QoS;
 
 /// Stream of sessions.
 pub const SESSIONS: &str = "$MQTT_sess";
-/// Stream of messages for subscriptions with QoS 1 and 2.
+/// Stream of messages for QoS 1 and 2 subscriptions.
 pub const MESSAGES: &str = "$MQTT_msgs";
-/// Stream of messages with QoS 2 that their clients have not released.
+/// Stream of incoming QoS 2 messages that wait for their PUBREL.
 pub const INCOMING: &str = "$MQTT_qos2in";
-/// Stream of releases on their way to clients.
+/// Stream of outgoing PUBRELs that wait for their PUBCOMP.
 pub const OUTGOING: &str = "$MQTT_out";
 /// Stream of retained messages.
 pub const RETAINED: &str = "$MQTT_rmsgs";
 
-/// Begins subjects of [`SESSIONS`].
+/// Subject prefix of [`SESSIONS`].
 pub const SESSION_PREFIX: &str = "$MQTT.sess.";
-/// Begins subjects of [`MESSAGES`].
+/// Subject prefix of [`MESSAGES`].
 pub const MESSAGE_PREFIX: &str = "$MQTT.msgs.";
-/// Begins subjects of [`INCOMING`].
+/// Subject prefix of [`INCOMING`].
 pub const INCOMING_PREFIX: &str = "$MQTT.qos2.in.";
-/// Begins subjects of [`OUTGOING`].
+/// Subject prefix of [`OUTGOING`].
 pub const RELEASE_PREFIX: &str = "$MQTT.out.pubrel.";
-/// Begins subjects of [`RETAINED`].
+/// Subject prefix of [`RETAINED`].
 pub const RETAINED_PREFIX: &str = "$MQTT.rmsgs.";
-/// Prefix of the subjects to which consumers deliver.
+/// Prefix of the deliver subjects of message consumers.
 pub const DELIVER_PREFIX: &str = "$MQTT.sub.";
-/// Prefix of the subjects to which consumers deliver releases.
+/// Prefix of the deliver subjects of PUBREL consumers.
 pub const DELIVER_RELEASE_PREFIX: &str = "$MQTT.deliver.pubrel.";
-/// Prefix of the names of consumers of releases.
+/// Prefix of the names of PUBREL consumers.
 pub const RELEASE_CONSUMER_PREFIX: &str = "$MQTT_PUBREL_";
-/// Prefix of the server's own subjects, to which no client subscribes.
+/// Prefix of the subjects reserved for the server, to which clients cannot subscribe.
 pub const OWN_PREFIX: &[u8] = b"$MQTT.";
 
-/// Header: QoS of a message, and the flags it came with where they are still needed.
+/// Header: the QoS of a message, followed by its PUBLISH flags if they are still needed.
 pub const PUBLISHED: &str = "Nmqtt-Pub";
-/// Header: subject of a message that waits for its release.
+/// Header: the subject of a message that waits for its PUBREL.
 pub const SUBJECT: &str = "Nmqtt-Subject";
-/// Header: the subject that the account's mappings made of it.
+/// Header: that subject after the account's subject mappings.
 pub const MAPPED: &str = "Nmqtt-Mapped";
-/// Header: packet identifier of a release.
+/// Header: the packet identifier of a PUBREL.
 pub const RELEASE: &str = "Nmqtt-PubRel";
 /// Header: topic of a retained message.
 pub const RETAINED_TOPIC: &str = "Nmqtt-RTopic";
@@ -54,7 +55,7 @@ pub const RETAINED_ORIGIN: &str = "Nmqtt-ROrigin";
 /// Header: user who published a retained message.
 pub const RETAINED_SOURCE: &str = "Nmqtt-RSource";
 
-/// A header block, with nothing between names and values, as nats-server writes it.
+/// Encodes a header block as nats-server does, without a space after the colon.
 #[must_use]
 pub fn headers(fields: &[(&str, &[u8])]) -> Vec<u8> {
     let mut block = b"NATS/1.0\r\n".to_vec();
@@ -68,13 +69,13 @@ pub fn headers(fields: &[(&str, &[u8])]) -> Vec<u8> {
     block
 }
 
-/// The QoS in the value of [`PUBLISHED`].
+/// Parses the QoS from the value of [`PUBLISHED`].
 #[must_use]
 pub fn published_qos(value: &[u8]) -> Option<QoS> {
     QoS::from_number(value.first()?.checked_sub(b'0')?)
 }
 
-/// The flags of a message in the last digit of [`PUBLISHED`] or [`RETAINED_FLAGS`].
+/// Parses the PUBLISH flags from the last hex digit of [`PUBLISHED`] or [`RETAINED_FLAGS`].
 #[must_use]
 pub fn flags(value: &[u8]) -> Option<u8> {
     char::from(*value.last()?)
@@ -82,37 +83,37 @@ pub fn flags(value: &[u8]) -> Option<u8> {
         .and_then(|digit| u8::try_from(digit).ok())
 }
 
-/// The last digit of [`PUBLISHED`] or [`RETAINED_FLAGS`].
+/// Encodes PUBLISH flags as the last hex digit of [`PUBLISHED`] or [`RETAINED_FLAGS`].
 #[must_use]
 pub fn flag_digit(flags: u8) -> u8 {
     b"0123456789abcdef"[usize::from(flags & 0x0f)]
 }
 
-/// QoS in the flags of a PUBLISH.
+/// Extracts the QoS from PUBLISH flags.
 #[must_use]
 pub fn flags_qos(flags: u8) -> QoS {
     QoS::from_number(flags >> 1 & 3).unwrap_or_default()
 }
 
-/// A session as it is stored.
+/// The stored record of a session.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Session {
-    /// The server that wrote it.
+    /// The server that wrote the record.
     #[serde(default)]
     pub origin: String,
     /// The client id.
     #[serde(default)]
     pub id: String,
-    /// Whether it ends with its connection.
+    /// Whether it is a clean session, which ends with its connection.
     #[serde(default, skip_serializing_if = "is_false")]
     pub clean: bool,
     /// Subscriptions: QoS by subject.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub subs: BTreeMap<String, u8>,
-    /// Consumers of subscriptions with QoS 1 and 2: their configurations by subscription.
+    /// Consumer configs of the QoS 1 and 2 subscriptions, by subscription.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cons: BTreeMap<String, Value>,
-    /// The consumer of releases.
+    /// Config of the PUBREL consumer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pubrel: Option<Value>,
 }

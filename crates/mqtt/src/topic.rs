@@ -1,22 +1,23 @@
-//! Topics and subjects. Levels become tokens; an empty level becomes the token `/`, and a `.` within a level `//`.
+//! Converts between MQTT topics and NATS subjects. Levels become tokens; an empty level becomes the token `/`, and a
+//! `.` within a level becomes `//`.
 
 use crate::error::Quoted;
 
-/// Why a topic is no subject.
+/// Why a topic cannot be converted to a subject.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
-    /// A blank or control character that subjects cannot have.
+    /// Whitespace or a control character that is invalid in subjects.
     #[error("character not supported for MQTT topics")]
     Character,
-    /// A message to many topics.
+    /// A wildcard in the topic of a published message.
     #[error("wildcards not allowed in publish's topic: {0}")]
     Wildcard(Quoted),
 }
 
-/// The subject of messages on `topic`.
+/// Converts the topic of a published message to a subject.
 ///
 /// # Errors
-/// When the topic has wildcards or characters that no subject has.
+/// If the topic has wildcards, or characters that are invalid in subjects.
 pub fn to_subject(topic: &str) -> Result<Vec<u8>, TopicError> {
     if topic.contains(['+', '#']) {
         return Err(TopicError::Wildcard(Quoted::new(topic.as_bytes())));
@@ -24,10 +25,10 @@ pub fn to_subject(topic: &str) -> Result<Vec<u8>, TopicError> {
     convert(topic)
 }
 
-/// The subject that `filter` subscribes to. Whether that is a valid one is for its reader to find out.
+/// Converts a topic filter to a subject. The caller must still check that the subject is valid.
 ///
 /// # Errors
-/// When the filter has characters that no subject has.
+/// If the filter has characters that are invalid in subjects.
 pub fn filter_to_subject(filter: &str) -> Result<Vec<u8>, TopicError> {
     convert(filter)
 }
@@ -54,7 +55,7 @@ fn convert(topic: &str) -> Result<Vec<u8>, TopicError> {
     Ok(subject)
 }
 
-/// The topic of messages on `subject`, appended to `topic`.
+/// Converts `subject` to a topic, which is appended to `topic`.
 pub fn from_subject(subject: &[u8], topic: &mut Vec<u8>) {
     let mut rest = subject;
     loop {
@@ -62,7 +63,7 @@ pub fn from_subject(subject: &[u8], topic: &mut Vec<u8>) {
             [] => return,
             [b'/', b'/', ..] => (Some(b'.'), 2),
             [b'/', b'.', ..] => (Some(b'/'), 2),
-            // The empty last level, or a token that no topic has made.
+            // An empty last level, or a subject that was not converted from a topic.
             [b'/', ..] => (None, 1),
             [b'.', ..] => (Some(b'/'), 1),
             [other, ..] => (Some(*other), 1),
@@ -72,7 +73,7 @@ pub fn from_subject(subject: &[u8], topic: &mut Vec<u8>) {
     }
 }
 
-/// For a filter that ends in `/#`: the subject of the level above, which such a filter hears too.
+/// For a filter that ends in `/#`, returns the subject of the parent level, which such a filter matches too.
 #[must_use]
 pub fn level_above(subject: &[u8]) -> Option<&[u8]> {
     subject.strip_suffix(b".>").filter(|above| !above.is_empty())
@@ -90,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    /// As nats-server publishes them.
+    /// Topics and the subjects that nats-server converts them to.
     const PAIRS: &[(&str, &str)] = &[
         ("foo", "foo"),
         ("foo/bar", "foo.bar"),

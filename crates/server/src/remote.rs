@@ -1,4 +1,5 @@
-//! Another server's place in the accounts of this one: its subscriptions, and the lanes on which its messages go on.
+//! Shared by routes, gateways and leaf nodes: link setup, a remote server's subscriptions, and the dispatchers for its
+//! messages.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,23 +21,22 @@ use crate::server::Server;
 use crate::server_link::ServerLink;
 use crate::{clock, reload};
 
-/// Number of accounts from which other servers get no more placeholders.
+/// Number of accounts at which no more placeholders are created for remote interest.
 const ACCOUNTS_MAX: usize = 100_000;
 
-/// A subscription of another server, and its account.
+/// A remote subscription and its account.
 type Held = (Arc<Account>, Arc<Sub>);
 
-/// Subscriptions of another server, by its lines without weight.
+/// The subscriptions of a remote server, by interest key.
 #[derive(Debug, Default)]
 pub(crate) struct RemoteSubs(HashMap<Box<[u8]>, Held>);
 
 impl RemoteSubs {
-    /// The subscription of `line`.
     pub(crate) fn get(&self, line: &[u8]) -> Option<&Arc<Sub>> {
         self.0.get(line).map(|(_, sub)| sub)
     }
 
-    /// Subscribes in `account`; `false` when the subject is not valid.
+    /// Subscribes in `account`. Returns `false` if the subject is invalid.
     pub(crate) fn add(&mut self, line: Box<[u8]>, account: Arc<Account>, sub: Arc<Sub>) -> bool {
         let is_valid = account.subscribe(&sub);
         if is_valid {
@@ -45,7 +45,7 @@ impl RemoteSubs {
         is_valid
     }
 
-    /// Ends the subscription of `line`, if there is one.
+    /// Removes the subscription for `key`. Returns whether there was one.
     pub(crate) fn end(&mut self, line: &[u8]) -> bool {
         let ended = self.0.remove(line);
         if let Some((account, sub)) = &ended {
@@ -54,7 +54,7 @@ impl RemoteSubs {
         ended.is_some()
     }
 
-    /// Ends all of them, account by account.
+    /// Removes all subscriptions, in one batch per account.
     pub(crate) fn end_all(&mut self) {
         let mut gone: Vec<_> = std::mem::take(&mut self.0).into_values().collect();
         gone.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
@@ -67,12 +67,13 @@ impl RemoteSubs {
     }
 }
 
-/// A lane into each account that messages of another server came for.
+/// The link's dispatchers, one for each account that has received messages over it.
 #[derive(Debug, Default)]
 pub(crate) struct Lanes(foldhash::HashMap<Box<[u8]>, Lane>);
 
 impl Lanes {
-    /// The lane into the account that the other server calls `name`, which `find` looks up the first time.
+    /// Returns the dispatcher for the account that the remote server calls `name`. `find` looks the account up on first
+    /// use.
     pub(crate) fn of(
         &mut self,
         server: &Arc<Server>,
@@ -86,14 +87,13 @@ impl Lanes {
         self.0.get_mut(name)
     }
 
-    /// All of them.
     pub(crate) fn all(&mut self) -> impl Iterator<Item = &mut Lane> + Send {
         self.0.values_mut()
     }
 }
 
-/// The account of another server's subscription. An unknown one gets a placeholder, since the other server announces its interest
-/// only once: a reload or a resolver may bring the account later.
+/// The account of a remote subscription. An unknown account gets a placeholder: the remote server announces its
+/// interest only once, and a reload or a resolver may add the account later.
 pub(crate) fn account_of_interest(
     server: &Server,
     conn: &Conn,
@@ -108,7 +108,7 @@ pub(crate) fn account_of_interest(
     }
 }
 
-/// The account that another server calls `name`. Logs a missing one.
+/// Looks up the account that a remote server calls `name`, and logs an unknown one.
 pub(crate) fn account(server: &Server, conn: &Conn, name: &[u8], subject: &[u8]) -> Option<Arc<Account>> {
     let text = std::str::from_utf8(name).ok();
     let account = text.and_then(|name| server.accounts.get(name));
@@ -131,7 +131,7 @@ pub(crate) fn warn_if_insecure<'a>(links: &str, blocks: impl IntoIterator<Item =
     }
 }
 
-/// Notes on `conn`, a route or gateway, which features the server of `info` has.
+/// Records on `conn`, a route or gateway, the features that the remote server announces in `info`.
 pub(crate) fn note_features(server: &Server, conn: &Conn, info: &RouteInfo) {
     conn.set_supports_tracing(announces_tracing(info));
     // Natterjack servers need headers for their own requests, whatever their clients may use.
@@ -147,7 +147,7 @@ pub(crate) struct Timers {
     pub(crate) writes: Writes,
 }
 
-/// Begins the connection to another server.
+/// Creates the link for a new TCP connection to another server.
 pub(crate) fn opened(
     server: &Arc<Server>,
     stream: TcpStream,
@@ -159,7 +159,7 @@ pub(crate) fn opened(
     connected(server, Io::tcp(stream), address, kind, timers)
 }
 
-/// The same for a stream that may be encrypted already.
+/// Like [`open_tcp_link`], for an `Io` that may already be encrypted.
 pub(crate) fn connected(
     server: &Arc<Server>,
     io: Io,
@@ -180,7 +180,7 @@ pub(crate) fn connected(
     let keepalive = Keepalive::new(now, timers.ping_interval_ns, timers.ping_max, rand::random());
     let conn = Arc::new(conn.of_server(kind));
     let mut link = ServerLink::new(conn, keepalive, now.saturating_add(timers.handshake_ns));
-    // Closing a link loses its backlog, so only a block that asks for a deadline has one.
+    // Closing a link loses its backlog, so it has a write deadline only if its config block asks for one.
     let inherited = writes
         .retry
         .map(|_| server.live.load().options.limits.write_deadline_ns);

@@ -1,4 +1,5 @@
-//! A connection to another server: socket, parser and keepalive, for routes and leaf nodes alike. Does not act on operations.
+//! A connection to another server: socket, parser, keepalive and compression, shared by routes, gateways and leaf
+//! nodes. Operations are handled by a [`LinkHandler`].
 
 mod messages;
 mod read_loop;
@@ -28,14 +29,14 @@ use crate::server::Server;
 pub(crate) use messages::{announced, line_of, pass_on, routed};
 pub(crate) use read_loop::{Speaker, converse};
 
-/// Room for a read during the handshake, bytes.
+/// Buffer space reserved for a read during the handshake, in bytes.
 const HANDSHAKE_READ_BYTES: usize = 256;
-/// Longest line of another server's handshake, bytes.
+/// Default limit of a line during the handshake, in bytes.
 const EARLY_BYTES_MAX: usize = 1024 * 1024;
-/// Queued bytes are given this long to leave when a connection ends.
+/// How long a closing connection may take to flush its queued bytes.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// The level at which a connection in `mode` starts; `None` when it is not compressed.
+/// The initial compression level in `mode`; `None` if the connection is not compressed.
 pub(crate) fn level(mode: Compression) -> Option<Level> {
     Some(match mode {
         Compression::Off | Compression::Accept => return None,
@@ -47,7 +48,7 @@ pub(crate) fn level(mode: Compression) -> Option<Level> {
     })
 }
 
-/// The level of `conn` in `mode`, at its last round-trip time.
+/// The compression level of `conn` in `mode`, given its last round-trip time.
 pub(crate) fn current_level(conn: &Conn, mode: Compression, thresholds: &RttThresholds) -> Option<Level> {
     match mode {
         Compression::Auto => {
@@ -57,16 +58,16 @@ pub(crate) fn current_level(conn: &Conn, mode: Compression, thresholds: &RttThre
     }
 }
 
-/// Why a connection to another server is ended.
+/// Why a connection to another server is closed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Refused {
-    /// Text for the other server.
+    /// Text of the `-ERR` for the remote server.
     pub(crate) text: Option<String>,
     pub(crate) reason: CloseReason,
 }
 
 impl Refused {
-    /// Ends the connection and says why.
+    /// Closes the connection after an `-ERR` with `text`.
     pub(crate) fn saying(text: impl Into<String>, reason: CloseReason) -> Self {
         Self {
             text: Some(text.into()),
@@ -74,12 +75,12 @@ impl Refused {
         }
     }
 
-    /// Refuses an operation that came before the login.
+    /// Rejects an operation that came before authentication.
     pub(crate) fn not_logged_in() -> Self {
         Self::saying("Authorization Violation", CloseReason::AuthenticationFailure)
     }
 
-    /// Ends the connection without a word.
+    /// Closes the connection without an `-ERR`.
     pub(crate) const fn silently(reason: CloseReason) -> Self {
         Self { text: None, reason }
     }
@@ -91,42 +92,42 @@ impl From<Refused> for io::Error {
     }
 }
 
-/// A line of a handshake.
+/// An operation received during a handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Heard {
-    /// `INFO`, its JSON.
+    /// The JSON of an `INFO`.
     Info(Vec<u8>),
-    /// `CONNECT`, its JSON.
+    /// The JSON of a `CONNECT`.
     Connect(Vec<u8>),
-    /// `-ERR`, its text without quotes.
+    /// The text of an `-ERR`, without quotes.
     Error(String),
-    /// Another operation, which no handshake has.
+    /// Any other operation, which is invalid in a handshake.
     Other,
 }
 
-/// The task's side of a connection to another server.
+/// The state of a connection to another server that only its own task uses.
 #[derive(Debug)]
 pub(crate) struct ServerLink {
     pub(crate) conn: Arc<Conn>,
     pub(crate) parser: RouteParser,
     pub(crate) keepalive: Keepalive,
-    /// When the handshake must be over, monotonic nanoseconds; none once it is.
+    /// Deadline of the handshake, in monotonic nanoseconds; `None` once it is complete.
     pub(crate) deadline: Option<u64>,
     pub(crate) received: Count,
-    /// Compression that both servers agreed on, once they have.
+    /// The compression mode, once it is negotiated.
     pub(crate) compression: Option<Compression>,
     pub(crate) rtt_thresholds: RttThresholds,
     /// How long a write may block.
     pub(crate) write_deadline: Option<Duration>,
-    /// The connection is compressed from the next byte on.
+    /// Compression level to switch to from the next byte on.
     pub(crate) compresses: Option<Level>,
-    /// Longest beginning of a line that is kept during the handshake, bytes.
+    /// Most bytes buffered for an incomplete line during the handshake.
     pub(crate) early_max: usize,
-    /// The first line that is compressed.
+    /// The line to send as soon as compression starts.
     pub(crate) greeting: Vec<u8>,
     /// Revalidates the connection after its login.
     pub(crate) watch: Option<Watch>,
-    /// When the PING of [`Self::probe`] was sent, until its answer.
+    /// When [`Self::send_first_ping`] sent its PING, until the PONG arrives.
     probed_at: Option<u64>,
     buffer: BytesMut,
     missing: usize,
@@ -171,13 +172,14 @@ impl ServerLink {
         self.conn.close(refused.reason);
     }
 
-    /// Sends the first PING. Its answer confirms that the other server has accepted this one, and gives a round trip time.
+    /// Sends the first PING. The PONG confirms that the remote server has accepted this one, and measures the
+    /// round-trip time.
     pub(crate) fn probe(&mut self) {
         self.probed_at = Some(clock::mono());
         self.say(encode::PING);
     }
 
-    /// Answers signs of life and measures the round trip.
+    /// Handles a PONG: updates the keepalive, the round-trip time, and the compression level that depends on it.
     pub(crate) fn on_pong(&mut self) {
         let now = clock::mono();
         let probed = self.probed_at.take().map(|at| now.saturating_sub(at));
@@ -194,8 +196,8 @@ impl ServerLink {
         }
     }
 
-    /// Compresses the connection from now on in `mode`; `greeting` is the first compressed line. Gives whether `mode`
-    /// compresses at all.
+    /// Compresses the connection in `mode` from now on, starting with `first_line`. Returns whether `mode` compresses
+    /// at all.
     pub(crate) fn compress(&mut self, mode: Compression, greeting: Vec<u8>) -> bool {
         self.compression = Some(mode);
         self.compresses = level(mode);
@@ -208,7 +210,7 @@ impl ServerLink {
         is_compressed
     }
 
-    /// Compresses the connection if that was agreed on by the line just read: what is left in `buffer` is compressed too.
+    /// Starts compression if the line just read negotiated it. The rest of `buffer` is already compressed input.
     fn begin_compression(&mut self, buffer: &mut BytesMut) {
         let Some(level) = self.compresses.take() else {
             return;
@@ -264,7 +266,7 @@ impl ServerLink {
         }
     }
 
-    /// Reads once; gives whether there may be more.
+    /// Reads from the socket once. Returns whether more may be available.
     fn read(&mut self, room: usize) -> io::Result<bool> {
         self.buffer.reserve(self.missing.max(room));
         let room = self.buffer.capacity() - self.buffer.len();
@@ -293,10 +295,10 @@ impl ServerLink {
         std::mem::replace(self, rest)
     }
 
-    /// Waits for the next line of a handshake, until `deadline`; answers signs of life meanwhile.
+    /// Waits until `deadline` for the next operation of a handshake, and answers PINGs meanwhile.
     ///
     /// # Errors
-    /// The connection ended, broke the protocol, or `late` when nothing came in time.
+    /// The connection closed or violated the protocol, or `on_timeout` if the deadline passed.
     pub(crate) async fn hear(&mut self, deadline: u64, late: &Refused) -> Result<Heard, Refused> {
         let conn = Arc::clone(&self.conn);
         loop {
@@ -335,7 +337,8 @@ impl ServerLink {
         }
     }
 
-    /// Takes one operation off what was read: none when it is not whole yet, and none inside when it was a sign of life.
+    /// Parses one operation from the buffer. Returns `None` if it is incomplete, and `Some(None)` for PING, PONG and
+    /// `+OK`.
     fn take_line(&mut self) -> Result<Option<Option<Heard>>, Refused> {
         if self.buffer.is_empty() {
             return Ok(None);
@@ -379,7 +382,7 @@ impl ServerLink {
             .store(clock::wall().0, Ordering::Relaxed);
     }
 
-    /// Counts a slow or stale connection, lets queued bytes go out and shuts the socket.
+    /// Counts a slow or stale connection, flushes queued bytes, and shuts the socket down.
     pub(crate) async fn finish(&self, server: &Server) {
         server.counters.links.on_closed(&self.conn);
         self.conn.log_if_slow(
@@ -402,7 +405,8 @@ impl ServerLink {
     }
 }
 
-/// Waits until the socket can be read, or written where bytes wait for that; gives nothing when a task has queued more.
+/// Waits until the socket is readable, or writable if a write is blocked. Returns `None` when another task has queued
+/// output.
 async fn ready(conn: &Conn) -> Option<io::Result<Ready>> {
     let interest = if conn.outbound.blocked_since().is_some() {
         Readiness::READABLE | Readiness::WRITABLE
@@ -415,7 +419,7 @@ async fn ready(conn: &Conn) -> Option<io::Result<Ready>> {
     }
 }
 
-/// An error of a connection attempt in the words that people look for in logs.
+/// Words a connect error as nats-server does, since that is what operators search logs for.
 pub(crate) fn worded(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),

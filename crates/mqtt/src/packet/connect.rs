@@ -1,4 +1,4 @@
-//! CONNECT, checked in the order in which nats-server looks at its fields.
+//! Parses CONNECT. Fields are validated in the same order as in nats-server.
 
 use super::fields::{Fields, check_text};
 use crate::error::{PacketError, Quoted};
@@ -10,44 +10,44 @@ const WILL_RETAIN: u8 = 0x20;
 const PASSWORD: u8 = 0x40;
 const USER: u8 = 0x80;
 
-/// A will: the message that the server publishes when the client goes without DISCONNECT.
+/// A will: the message that the server publishes when the connection ends without a DISCONNECT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Will<'a> {
-    /// Its topic.
+    /// Topic to publish to.
     pub topic: &'a str,
-    /// The subject of that topic.
+    /// The topic as a NATS subject.
     pub subject: Vec<u8>,
-    /// Its content.
+    /// Payload of the message.
     pub payload: &'a [u8],
-    /// Its QoS.
+    /// Quality of service.
     pub qos: QoS,
-    /// Whether it is to be retained.
+    /// The Will Retain flag.
     pub retain: bool,
 }
 
 /// The first packet of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Connect<'a> {
-    /// Name of the session; empty where the client leaves it to the server.
+    /// The client id, which identifies the session; empty if the server is to generate one.
     pub id: &'a str,
-    /// Whether the session begins and ends with the connection.
+    /// The Clean Session flag: the session begins and ends with the connection.
     pub clean: bool,
-    /// Seconds between packets of the client, at most; 0 is no limit.
+    /// Keep Alive: the longest interval between the client's packets, in seconds; 0 disables it.
     pub keep_alive_s: u16,
-    /// Its will.
+    /// The will message.
     pub will: Option<Will<'a>>,
-    /// Its user.
+    /// The user name.
     pub user: Option<&'a str>,
     /// The password.
     pub password: Option<&'a [u8]>,
 }
 
-/// A packet that was refused.
+/// A parse error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused<'a> {
-    /// Why.
+    /// What is wrong with the packet.
     pub error: PacketError,
-    /// For a CONNECT: the client id as far as it was read.
+    /// For a CONNECT: the client id, or an empty one if parsing failed before it.
     pub id: Option<&'a [u8]>,
 }
 
@@ -57,7 +57,7 @@ impl From<PacketError> for Refused<'_> {
     }
 }
 
-/// Reads the body of a CONNECT.
+/// Parses the body of a CONNECT.
 pub(super) fn parse(body: &[u8]) -> Result<Connect<'_>, Refused<'_>> {
     let mut id: &[u8] = b"";
     read(&mut Fields(body), &mut id).map_err(|error| Refused { error, id: Some(id) })
@@ -114,7 +114,7 @@ fn check_flags(flags: u8) -> Result<(), PacketError> {
     Ok(())
 }
 
-/// The id is a token of subjects under which the session is kept.
+/// Validates a client id, which must be usable as a token in the subjects that store the session.
 fn check_id(id: &[u8], clean: bool) -> Result<&str, PacketError> {
     if id.is_empty() {
         return if clean { Ok("") } else { Err(PacketError::EmptyId) };

@@ -1,8 +1,8 @@
-//! Fields of a packet, read one after the other.
+//! A cursor that reads the fields of a packet in order.
 
 use crate::error::{Missing, PacketError, Quoted};
 
-/// The rest of a packet.
+/// The unread rest of a packet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 
@@ -27,7 +27,7 @@ impl<'a> Fields<'a> {
         Ok(u16::from_be_bytes([taken[0], taken[1]]))
     }
 
-    /// A packet identifier, which is never 0.
+    /// Reads a packet identifier, which must not be 0.
     pub(super) fn id(&mut self) -> Result<u16, PacketError> {
         match self.number("packet identifier")? {
             0 => Err(PacketError::ZeroId),
@@ -46,7 +46,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Bytes as a text, which has no null character.
+/// Checks that `bytes` are UTF-8 without null characters.
 pub(super) fn check_text<'a>(bytes: &'a [u8], field: &'static str) -> Result<&'a str, PacketError> {
     let text = || Quoted::new(bytes);
     let valid = str::from_utf8(bytes).map_err(|_| PacketError::Utf8 { field, text: text() })?;

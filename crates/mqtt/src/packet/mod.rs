@@ -1,4 +1,4 @@
-//! Packets of clients, parsed in place. A packet is looked at only when it is there as a whole.
+//! Parses the packets of clients in place. The body of a packet is parsed only once it is complete.
 
 mod connect;
 mod fields;
@@ -12,30 +12,30 @@ use crate::error::PacketError;
 use crate::{QoS, topic};
 use fields::Fields;
 
-/// Bytes of a message's packet beside its payload, at most: topic, its length, identifier, type and length of the packet.
+/// Largest overhead of a PUBLISH, in bytes: topic, topic length, packet identifier and fixed header.
 const OVERHEAD_MAX: usize = 65_535 + 2 + 2 + 5;
 
-/// A message from a client.
+/// A PUBLISH from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publish<'a> {
-    /// Its topic.
+    /// Topic of the message.
     pub topic: &'a str,
-    /// The subject of that topic.
+    /// The topic as a NATS subject.
     pub subject: Vec<u8>,
-    /// Its content.
+    /// Payload of the message.
     pub payload: &'a [u8],
-    /// Its QoS.
+    /// Quality of service.
     pub qos: QoS,
-    /// Its packet identifier; 0 with QoS 0.
+    /// Packet identifier; 0 with QoS 0.
     pub id: u16,
-    /// Whether it is to be retained.
+    /// The RETAIN flag.
     pub retain: bool,
-    /// Whether it may have come before.
+    /// The DUP flag: the client may have sent the message before.
     pub dup: bool,
 }
 
 impl Publish<'_> {
-    /// The flags it came with.
+    /// The flags of the fixed header: DUP, QoS and RETAIN.
     #[must_use]
     pub fn flags(&self) -> u8 {
         u8::from(self.dup) << 3 | self.qos.number() << 1 | u8::from(self.retain)
@@ -45,60 +45,60 @@ impl Publish<'_> {
 /// A filter in a SUBSCRIBE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Filter<'a> {
-    /// The filter.
+    /// The topic filter.
     pub topic: &'a str,
-    /// The QoS asked for.
+    /// The requested QoS.
     pub qos: QoS,
 }
 
 /// A packet from a client.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Packet<'a> {
-    /// The first.
+    /// CONNECT.
     Connect(Box<Connect<'a>>),
-    /// A message.
+    /// PUBLISH.
     Publish(Publish<'a>),
-    /// A message with QoS 1 has arrived.
+    /// PUBACK: the client has received a QoS 1 message.
     PubAck(u16),
-    /// A message with QoS 2 has arrived.
+    /// PUBREC: the client has received a QoS 2 message.
     PubRec(u16),
-    /// A message with QoS 2 may go on.
+    /// PUBREL: the client releases its QoS 2 message for delivery.
     PubRel(u16),
-    /// A message with QoS 2 is done with.
+    /// PUBCOMP: the client has completed a QoS 2 delivery.
     PubComp(u16),
-    /// Subscribes to filters.
+    /// SUBSCRIBE.
     Subscribe {
-        /// Its packet identifier.
+        /// Packet identifier.
         id: u16,
         /// The filters.
         filters: Vec<Filter<'a>>,
     },
-    /// Ends subscriptions.
+    /// UNSUBSCRIBE.
     Unsubscribe {
-        /// Its packet identifier.
+        /// Packet identifier.
         id: u16,
         /// The filters.
         filters: Vec<&'a str>,
     },
-    /// Asks whether the server is there.
+    /// PINGREQ.
     Ping,
-    /// Goodbye.
+    /// DISCONNECT.
     Disconnect,
 }
 
-/// Outcome of looking at some bytes.
+/// Result of one call to the parser.
 #[derive(Debug, PartialEq)]
 pub enum Step<'a> {
-    /// A packet of `len` bytes.
+    /// A complete packet.
     Packet {
         /// The packet.
         packet: Packet<'a>,
-        /// Its bytes.
+        /// Number of bytes consumed.
         len: usize,
     },
-    /// The packet has not come as a whole; how many bytes it has, where that is known.
+    /// More input is needed.
     Incomplete {
-        /// Bytes of the whole packet.
+        /// Size of the complete packet in bytes, if already known.
         needed: Option<usize>,
     },
 }
@@ -106,15 +106,15 @@ pub enum Step<'a> {
 /// Parses packets.
 #[derive(Debug, Clone, Copy)]
 pub struct Parser {
-    /// Bytes that a message may have.
+    /// Largest payload accepted, in bytes.
     pub max_payload: usize,
 }
 
 impl Parser {
-    /// Looks at the packet that `bytes` begin with.
+    /// Parses the packet at the start of `bytes`.
     ///
     /// # Errors
-    /// When no server would take it.
+    /// If the packet is malformed or too large.
     pub fn parse<'a>(&self, bytes: &'a [u8]) -> Result<Step<'a>, Refused<'a>> {
         let Some(first) = bytes.first() else {
             return Ok(Step::Incomplete { needed: None });
@@ -137,7 +137,7 @@ impl Parser {
     }
 }
 
-/// The length that a packet says it has after its head, and how many bytes say it.
+/// Decodes the Remaining Length field. Returns its value and its own size in bytes.
 fn remaining(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError> {
     let mut len = 0;
     for (n, byte) in bytes.iter().take(4).enumerate() {
@@ -153,7 +153,7 @@ fn remaining(bytes: &[u8]) -> Result<Option<(usize, usize)>, PacketError> {
     Ok(None)
 }
 
-/// Checks what the type of a packet says about its flags and its length.
+/// Validates the flags and the Remaining Length against the packet type.
 fn check_head(first: u8, len: usize) -> Result<(), PacketError> {
     let (kind, flags) = (first & 0xf0, first & 0x0f);
     let expected = match kind {
@@ -253,10 +253,10 @@ fn filter<'a>(fields: &mut Fields<'a>) -> Result<&'a str, PacketError> {
     Ok(topic)
 }
 
-/// Checks that what a client sends first can become a CONNECT.
+/// Checks that the first bytes from a client can be the start of a CONNECT.
 ///
 /// # Errors
-/// When it is something else.
+/// If they start another packet or an HTTP request.
 pub fn check_first(bytes: &[u8]) -> Result<(), PacketError> {
     match bytes.first() {
         Some(first) if first & 0xf0 != 0x10 => {

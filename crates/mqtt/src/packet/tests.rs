@@ -1,4 +1,4 @@
-//! Packets as clients send them, good and bad. The texts are those that nats-server logs.
+//! Tests of valid and invalid client packets. The error texts are those that nats-server logs.
 
 use proptest::prelude::*;
 
@@ -24,7 +24,7 @@ fn connect(flags: u8, payload: &[&[u8]]) -> Vec<u8> {
     packet(0x10, &[&head, &payload])
 }
 
-/// The text of the refusal, and the code the client gets.
+/// Returns the error text and the CONNACK return code for an invalid packet.
 fn refusal(bytes: &[u8]) -> (String, Option<u8>) {
     match PARSER.parse(bytes) {
         Err(refused) => (refused.error.to_string(), refused.error.return_code()),

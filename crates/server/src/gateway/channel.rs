@@ -1,4 +1,5 @@
-//! Raft channels between clusters: they are opened and admitted as gateways are, but lead to each server of the other cluster.
+//! Raft channels between clusters. They use the handshake and authentication of gateways, but connect to every server
+//! of the other cluster, not just one.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::server_link::{Refused, ServerLink};
 /// Most JetStream servers read from one `INFO`.
 const PEERS_MAX: usize = 256;
 
-/// Runs the handshake of a gateway to `url` of `cluster` on `stream`, up to the other server's INFO.
+/// Runs the gateway handshake with the server at `url` of `cluster`, up to that server's INFO.
 ///
 /// # Errors
 /// The handshake fails, or the server belongs to another cluster.
@@ -39,7 +40,7 @@ pub(crate) async fn greet(
     Ok((link, info))
 }
 
-/// Asks for a channel on `link`, which [`greet`] has opened, with the credentials of a gateway.
+/// Requests a raft channel on `link`, which [`begin_handshake`] has opened, with the gateway credentials.
 pub(crate) fn request(server: &Server, link: &ServerLink, cluster: &str, url: &RouteUrl) {
     let Some(gateways) = server.gateways.get() else {
         return;
@@ -51,7 +52,7 @@ pub(crate) fn request(server: &Server, link: &ServerLink, cluster: &str, url: &R
     link.say(&line);
 }
 
-/// Serves the channel that `connect` asked for, after its login.
+/// Serves the raft channel that the authenticated `connect` requested.
 pub(super) async fn serve(
     server: &Server,
     link: &mut ServerLink,
@@ -69,8 +70,8 @@ pub(super) async fn serve(
 }
 
 impl Gateways {
-    /// Tells JetStream of the servers in the `info` of another cluster. `dialled` is the URL of the outbound gateway that brought
-    /// it; the servers behind an inbound one open their channels themselves.
+    /// Registers the JetStream servers in another cluster's `info` as raft peers. `dialled` is the URL of the outbound
+    /// gateway that received `info`. It is `None` for an inbound gateway, whose servers open their channels themselves.
     pub(super) fn meet_peers(&self, server: &Server, info: &RouteInfo, dialled: Option<&RouteUrl>) {
         let any = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
         if self.known.lock().note_peers(&info.gateway, any) && server.jetstream().is_some() {
@@ -96,8 +97,8 @@ impl Gateways {
     }
 }
 
-/// The paths to one server of `cluster`: its `likely` address first, then all other `urls`, since a port mapping may hide behind any
-/// of them. URLs without credentials take those of the gateway that is connected to `dialled`.
+/// The paths to one server of `cluster`: its `likely` address first, then all other `urls`, since port mapping may put
+/// the server behind any of them. URLs without credentials use those of `dialled`.
 fn paths(cluster: &str, urls: &[RouteUrl], likely: &str, dialled: &RouteUrl) -> Vec<Path> {
     let mut urls = urls.to_vec();
     urls.sort_by_key(|url| url.address() != likely);

@@ -20,13 +20,14 @@ const JITTER_MS: u64 = 100;
 /// Longest delay with `connect_backoff`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Keeps a connection to `cluster` until this server ends, or an announced cluster is gone.
+/// Maintains the outbound connection to `cluster` until shutdown. Gives up on a gossiped cluster after
+/// `connect_retries`, unless that cluster has an inbound connection.
 pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: String) {
     let (mut failed, mut is_reconnect) = (0_u32, false);
     loop {
         let is_configured = gateways.is_configured(&cluster);
         let mut urls = gateways.servers(&cluster);
-        // Servers of this cluster do not all connect to the same one.
+        // Spread this cluster's connections over the servers of the other cluster.
         urls.shuffle(&mut rand::rng());
         let is_reported = server
             .live
@@ -65,7 +66,7 @@ pub(super) async fn keep(server: Arc<Server>, gateways: Arc<Gateways>, cluster: 
                 .min(PAUSE_MAX);
         }
         pause += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
-        // A connection from that cluster ends the wait.
+        // An inbound gateway connection cuts the delay short.
         let _either = timeout(pause, gateways.changed.notified()).await;
     }
 }

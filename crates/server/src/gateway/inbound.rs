@@ -1,4 +1,15 @@
 //! An inbound gateway connection: announces this cluster's interest, and receives messages.
+//!
+//! The handshake, after TLS if it is configured:
+//!
+//! 1. This server sends INFO.
+//! 2. The remote server sends CONNECT, and is authenticated. A CONNECT with `nj_raft_name` turns the connection into a
+//!    raft channel.
+//! 3. The remote server sends its INFO and a PING.
+//! 4. This server gossips the addresses of other clusters, sends the interest of each account, and dials the remote
+//!    cluster unless it already does.
+//!
+//! Interest belongs to the connection: nothing is stored, and all of it is sent again after a reconnect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +49,7 @@ struct Task {
     is_over: bool,
 }
 
-/// Accepts other clusters until this server ends.
+/// Accepts gateway connections until shutdown.
 pub(super) async fn accept(server: Arc<Server>, gateways: Arc<Gateways>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
@@ -98,13 +109,13 @@ async fn serve(server: Arc<Server>, gateways: Arc<Gateways>, arrival: Arrival) {
         link,
     };
     task.join(&info);
-    // Boxed: a connection holds no memory for this future before its login.
+    // Boxed, so that an unauthenticated connection holds no memory for this future.
     Box::pin(converse(&mut task)).await;
     task.leave();
     task.link.finish(&task.server).await;
 }
 
-/// Ends a connection that has not become a gateway.
+/// Closes a connection that has not become a gateway.
 async fn end(server: &Server, link: &ServerLink, refused: Option<Refused>) {
     if let Some(refused) = refused {
         link.refuse(refused);
@@ -113,13 +124,13 @@ async fn end(server: &Server, link: &ServerLink, refused: Option<Refused>) {
     link.finish(server).await;
 }
 
-/// Purpose for which a server of another cluster has logged in.
+/// What an authenticated server of another cluster has connected for.
 enum Purpose {
     Gateway(Box<RouteInfo>),
     Raft(Box<RouteConnect>),
 }
 
-/// Sends INFO if TLS came first, and reads the other side's CONNECT.
+/// Runs TLS and then sends INFO, if TLS is configured. Reads the remote server's CONNECT and, for a gateway, its INFO.
 async fn shake(
     server: &Arc<Server>,
     gateways: &Gateways,
@@ -171,7 +182,7 @@ async fn shake(
     }
 }
 
-/// Refuses connections that are not from an allowed cluster.
+/// Authenticates the remote server, and rejects it unless its cluster is allowed.
 async fn check(
     server: &Arc<Server>,
     gateways: &Gateways,
@@ -228,7 +239,7 @@ impl Speaker for Task {
 }
 
 impl Task {
-    /// Announces this cluster's interest, and has this server connect to the other cluster too.
+    /// Registers the connection, announces this cluster's interest, and dials the other cluster in return.
     fn join(&self, info: &RouteInfo) {
         self.gateways.tell_all(&self.link.conn, &info.gateway);
         {
@@ -247,7 +258,7 @@ impl Task {
         self.gateways.changed.notify_waiters();
     }
 
-    /// Whether the other cluster has its own JetStream without shared streams, and so answers its clients itself.
+    /// Whether the other cluster runs a separate JetStream, and so answers its clients' API requests itself.
     fn has_own_streams(&self) -> bool {
         let (server, cluster) = (&self.server, &self.inbound.cluster);
         let group = server

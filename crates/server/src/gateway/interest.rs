@@ -16,10 +16,10 @@ use crate::route::interest::{Counts, concerns_others, line};
 use crate::router::sub::{Sub, SubRef, Target};
 use crate::server_link::say;
 
-/// Time after a subscription during which other clusters may not know it, nanoseconds.
+/// How long other clusters may not yet know of a new subscription, in nanoseconds.
 const YOUNG_NS: u64 = 2_000_000_000;
 
-/// Prefix of JetStream requests, and of those that one stream answers.
+/// Prefix of JetStream API requests, and the requests under it that a single stream answers.
 const API: &[u8] = b"$JS.API.";
 const OF_STREAMS: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
 
@@ -32,7 +32,7 @@ pub(crate) fn asks_cluster(subject: &[u8]) -> bool {
 #[derive(Debug, Default)]
 struct State {
     counts: Counts,
-    /// Connections of other clusters.
+    /// Inbound gateway connections, over which interest is announced.
     links: Vec<Arc<Conn>>,
 }
 
@@ -44,15 +44,15 @@ pub(crate) struct Interest {
     cluster: Arc<str>,
     is_system: bool,
     state: Mutex<State>,
-    /// Time of the last subscription.
+    /// Time of the most recent subscription.
     subscribed_ns: AtomicU64,
-    /// Sent to other clusters.
+    /// Traffic sent to other clusters.
     pub(crate) sent: Traffic,
-    /// Received from them.
+    /// Traffic received from other clusters.
     pub(crate) received: Traffic,
 }
 
-/// Announces to the cluster at `conn` whether `line`, which is `subject` or `subject queue`, has interest.
+/// Sends RS+ or RS- for `key`, which is `subject` or `subject queue`.
 fn announce(conn: &Conn, account: &str, line: &[u8], is_wanted: bool) {
     let mut out = Vec::with_capacity(line.len() + account.len() + 16);
     let (subject, queue) = match memchr::memchr(b' ', line) {
@@ -69,7 +69,6 @@ fn announce(conn: &Conn, account: &str, line: &[u8], is_wanted: bool) {
 }
 
 impl Interest {
-    /// Starts without interest.
     pub(super) fn new(account: &Arc<str>, cluster: &Arc<str>, is_system: bool) -> Self {
         Self {
             account: Arc::clone(account),
@@ -124,7 +123,8 @@ impl Interest {
         say(conn, &line);
     }
 
-    /// Announces everything to the cluster at `conn`, and every change from now on: it needs to send nothing else.
+    /// Sends the account's complete interest over `conn`, and every later change. This puts the account in
+    /// interest-only mode.
     pub(super) fn attach(&self, conn: &Arc<Conn>) {
         let mut state = self.state.lock();
         self.command(conn, GatewayCommand::InterestBegins);
@@ -135,12 +135,12 @@ impl Interest {
         state.links.push(Arc::clone(conn));
     }
 
-    /// Ends announcements to the cluster at `conn`.
+    /// Stops announcing interest over `conn`.
     pub(super) fn detach(&self, conn: &Arc<Conn>) {
         self.state.lock().links.retain(|held| !Arc::ptr_eq(held, conn));
     }
 
-    /// Whether `reply` was subscribed so recently that another cluster may not know it.
+    /// Whether the subscription for `reply` is so recent that other clusters may not know of it yet.
     pub(crate) fn is_young(&self, account: &Account, reply: &[u8]) -> bool {
         let now = clock::mono();
         let is_young = |since: u64| now.saturating_sub(since) < YOUNG_NS;

@@ -1,4 +1,4 @@
-//! Names and addresses of the other clusters, from the configuration and from other servers. Opens no connections.
+//! Names and addresses of the other clusters, from the configuration and from gossip. Opens no connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +16,11 @@ const SERVERS_MAX: usize = 256;
 #[derive(Debug, Default)]
 struct Cluster {
     configured: Vec<RouteUrl>,
-    /// Host and port of servers learned from other servers.
+    /// Host and port of the servers learned through gossip.
     told: BTreeSet<String>,
-    /// Whether its servers have announced that none of them shares a meta group with other clusters.
+    /// Whether the cluster has announced that none of its servers shares a meta group with other clusters.
     lacks_peers: bool,
-    /// Whether a task keeps a connection to it open.
+    /// Whether a reconnect loop runs for the cluster.
     is_pursued: bool,
 }
 
@@ -63,7 +63,8 @@ impl Known {
         names.cloned().collect()
     }
 
-    /// Adds `urls` to the addresses of `cluster`; `is_all` drops all others. Returns whether anything changed.
+    /// Adds `urls` to the discovered addresses of `cluster`, or replaces those if `is_complete`. Returns whether
+    /// anything changed.
     pub(super) fn learn(&mut self, cluster: &str, urls: &[String], is_all: bool) -> bool {
         let is_new = !self.others.contains_key(cluster);
         if cluster.is_empty() || *cluster == *self.own_name || (is_new && self.others.len() >= CLUSTERS_MAX) {
@@ -83,7 +84,8 @@ impl Known {
         is_news
     }
 
-    /// Records whether `cluster` has servers that share a meta group with other clusters. Returns whether it is news that it has none.
+    /// Records whether `cluster` has servers that share a meta group with other clusters. Returns `true` if it has none
+    /// and that was not known before.
     pub(super) fn note_peers(&mut self, cluster: &str, any: bool) -> bool {
         let known = self.others.get_mut(cluster);
         known.is_some_and(|known| !std::mem::replace(&mut known.lacks_peers, !any) && !any)
@@ -118,14 +120,14 @@ impl Known {
             .choose(&url.host, url.port, configured.unwrap_or_default())
     }
 
-    /// Marks `cluster` as dialled by a task, or not; returns whether that changed.
+    /// Records whether a reconnect loop runs for `cluster`. Returns whether that changed.
     pub(super) fn pursue(&mut self, cluster: &str, on: bool) -> bool {
         self.others
             .get_mut(cluster)
             .is_some_and(|known| std::mem::replace(&mut known.is_pursued, on) != on)
     }
 
-    /// Names and addresses of all other clusters, to send to other servers.
+    /// Names and addresses of all other clusters, for gossip.
     pub(super) fn gossip(&self) -> impl Iterator<Item = (&String, Vec<String>)> {
         self.others.keys().map(|name| {
             let servers = self.servers(name);

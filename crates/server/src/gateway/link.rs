@@ -1,4 +1,4 @@
-//! An outbound gateway connection for senders of messages.
+//! The shared handle of an outbound gateway connection, through which other tasks send messages.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::conn::write::Queued;
 use crate::router::message::Routed;
 use crate::server_link;
 
-/// Unwanted subjects of an old server after which it is asked for its full interest.
+/// Most no-interest subjects remembered per account of a gateway in optimistic mode.
 const UNWANTED_MAX: usize = 10_000;
 
 /// An outbound gateway connection after its handshake.
@@ -23,7 +23,7 @@ pub(crate) struct Gateway {
     pub(crate) conn: Arc<Conn>,
     /// Name of the other cluster.
     pub(crate) cluster: String,
-    /// Hash of the name in replies.
+    /// Hash of the cluster name, as used in `_GR_` reply subjects.
     pub(crate) hash: Box<[u8]>,
     /// The other server's name.
     pub(crate) remote_name: String,
@@ -31,21 +31,21 @@ pub(crate) struct Gateway {
     pub(crate) subscriptions: AtomicU64,
 }
 
-/// Interest of another cluster.
+/// A subscription that represents the interest of another cluster.
 #[derive(Debug)]
 pub(crate) struct GatewaySub {
-    /// Its connection.
+    /// The connection that carries its messages.
     pub(crate) gateway: Arc<Gateway>,
-    /// Excluded subjects, for a cluster that wants all other messages of the account.
+    /// Set in optimistic mode, where the cluster gets all messages of the account except on these subjects.
     pub(crate) unwanted: Option<Unwanted>,
 }
 
-/// Subjects that a cluster excludes. Old servers start by wanting everything.
+/// Subjects in which a cluster in optimistic mode has no interest. Old nats-server versions start in that mode.
 #[derive(Debug, Default)]
 pub(crate) struct Unwanted(RwLock<HashSet<Box<[u8]>>>);
 
 impl Unwanted {
-    /// Excludes `subject`, which has no interest there. Beyond the limit, messages are sent in vain.
+    /// Records that the cluster has no interest in `subject`. Beyond the limit, messages are sent needlessly.
     pub(crate) fn add(&self, subject: &[u8]) {
         let mut unwanted = self.0.write();
         if unwanted.len() < UNWANTED_MAX {
@@ -53,7 +53,7 @@ impl Unwanted {
         }
     }
 
-    /// Includes `filter` again, which has interest there.
+    /// Removes the subjects that match `filter`, in which the cluster now has interest.
     pub(crate) fn remove(&self, filter: &[u8]) {
         let mut unwanted = self.0.write();
         if is_literal(filter) {
@@ -69,7 +69,7 @@ impl Unwanted {
 }
 
 impl GatewaySub {
-    /// Whether the other cluster gets `message`, which is routed on `to`.
+    /// Whether `message`, which is routed on `to`, is to be sent to the other cluster.
     pub(crate) fn takes(&self, to: &[u8], message: &Routed<'_>) -> bool {
         message.is_for_gateways()
             && self
@@ -80,7 +80,7 @@ impl GatewaySub {
 }
 
 impl Gateway {
-    /// Queues `message` as [`server_link::pass_on`] does.
+    /// Queues `message` as [`server_link::forward`] does.
     pub(crate) fn pass_on(
         &self,
         account: &str,

@@ -1,10 +1,10 @@
-//! Gateways: connections between clusters. Each server sends over one outbound connection to each other cluster and receives
-//! over any number of inbound ones. Clusters announce their interest to each other, and a message crosses once to each cluster
-//! with interest in it.
+//! Gateways: connections between clusters. Each server sends over one outbound connection to each other cluster, and
+//! receives over any number of inbound ones. Clusters announce their interest to each other. A message is sent once to
+//! each cluster with interest in it, and is never forwarded to a third cluster.
 //!
 //! ```text
-//!   Account::subscribe ─▶ Interest ─▶ RS+ over connections of other clusters ─▶ Sub with Target::Gateway over there
-//!   Lane::route ─▶ Target::Gateway ─▶ Gateway::pass_on ─▶ RMSG ─▶ inbound ─▶ Lane::take, but to no third cluster
+//!   Account::subscribe ─▶ Interest ─▶ RS+ over inbound connections ─▶ Sub with Target::Gateway on the remote server
+//!   Dispatcher::route ─▶ Target::Gateway ─▶ Gateway::forward ─▶ RMSG ─▶ inbound ─▶ the remote server's Dispatcher
 //! ```
 
 pub(crate) mod channel;
@@ -88,12 +88,12 @@ pub(crate) struct Gateways {
     known: Mutex<Known>,
     outbound: RwLock<Vec<Arc<Gateway>>>,
     inbound: Mutex<Vec<Inbound>>,
-    /// Wakes the tasks that dial other clusters.
+    /// Wakes the reconnect loops.
     changed: Notify,
 }
 
 impl Encryption {
-    /// TLS of connections that this server makes to `cluster`.
+    /// TLS of outbound connections to `cluster`.
     fn of_cluster(&self, cluster: &str) -> Option<&Arc<Endpoint>> {
         self.to.get(cluster).or(self.all.as_ref())
     }
@@ -126,7 +126,7 @@ pub(crate) fn join(server: &Server, options: gateways::Gateways, tls: Encryption
 /// Starts the gateway listener and dials the configured clusters.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log if the listener cannot bind.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let Some(gateways) = server.gateways.get() else {
         return Ok(());
@@ -163,12 +163,12 @@ impl Gateways {
         &self.name
     }
 
-    /// Announces the interest of `account` to other clusters.
+    /// Starts announcing the interest of `account` to other clusters.
     pub(crate) fn adopt(&self, server: &Server, account: &Arc<Account>) {
         let is_system = *account.name == *server.system_account();
         let interest = Interest::new(&account.name, &self.name, is_system);
         if !is_system && let Some(exporter) = server.accounts.get(server.system_account()) {
-            // nats-server subscribes to stream requests in the system account.
+            // nats-server subscribes to JetStream API requests in the system account.
             let service = Service {
                 import: ServiceImport::open(&exporter.name, "$JS.API.>"),
                 exporter,
@@ -233,7 +233,7 @@ impl Gateways {
         info
     }
 
-    /// `INFO` line that tells a server the addresses of another cluster.
+    /// The `INFO` line that gossips the addresses of `cluster`.
     fn gossip(&self, cluster: &str, urls: Vec<String>) -> Vec<u8> {
         let mut info = RouteInfo::default();
         info.server_id = format!("GW{}", self.server_id);
@@ -253,13 +253,15 @@ impl Gateways {
         }
     }
 
-    /// Introduces a new server of this cluster: sends it the other clusters' addresses, and them its own.
+    /// Handles a new server of this cluster: sends it the other clusters' addresses, and sends its gateway address to
+    /// them.
     pub(crate) fn greet(&self, server: &Server, info: &RouteInfo, conn: &Conn) {
         self.tell_all(conn, "");
         self.note_own(server, &info.server_id, Some(&info.gateway_url));
     }
 
-    /// Sends other clusters the gateway address of server `id` of this cluster, or the news that it has none any more.
+    /// Records the gateway address of server `id` of this cluster, or that it has none any more, and sends a change to
+    /// the other clusters.
     pub(crate) fn note_own(&self, server: &Server, id: &str, url: Option<&str>) {
         if !self.known.lock().note_own(id, url) {
             return;
@@ -272,14 +274,15 @@ impl Gateways {
         }
     }
 
-    /// Learns a cluster's addresses from another server, and dials the cluster unless it is connected.
+    /// Handles gossip: records a cluster's addresses, and dials the cluster unless it is connected.
     pub(crate) fn learn(self: &Arc<Self>, server: &Arc<Server>, info: &RouteInfo) {
         if GatewayCommand::from_code(info.gateway_cmd) == Some(GatewayCommand::Gossip) {
             self.meet(server, &info.gateway, &info.gateway_urls, false);
         }
     }
 
-    /// Dials `cluster` at `urls`. Returns whether an address was new.
+    /// Records `urls` for `cluster`, and dials it unless it is unknown and `reject_unknown` is set. Returns whether the
+    /// addresses changed.
     fn meet(self: &Arc<Self>, server: &Arc<Server>, cluster: &str, urls: &[String], is_all: bool) -> bool {
         let (is_news, is_known) = {
             let mut known = self.known.lock();
@@ -291,7 +294,7 @@ impl Gateways {
         is_news
     }
 
-    /// Starts the task that keeps a connection to `cluster` open.
+    /// Starts the reconnect loop for `cluster`, unless it already runs.
     fn pursue(self: &Arc<Self>, server: &Arc<Server>, cluster: &str) {
         if self.known.lock().pursue(cluster, true) {
             tokio::spawn(dial::keep(
@@ -307,7 +310,7 @@ impl Gateways {
         self.known.lock().with_peers()
     }
 
-    /// Whether a cluster is there that keeps a list of streams of its own.
+    /// Whether a connected cluster runs a separate JetStream, outside this server's meta group.
     pub(crate) fn leads_to_other_lists(&self) -> bool {
         let together = self.clusters();
         let outbound = self.outbound.read();
@@ -316,7 +319,7 @@ impl Gateways {
             .any(|gateway| !together.contains(&gateway.cluster))
     }
 
-    /// The connected cluster whose hash in reply subjects is `hash`.
+    /// Name of the connected cluster whose hash in reply subjects is `hash`.
     pub(crate) fn called(&self, hash: &[u8]) -> Option<String> {
         self.to_cluster(hash).map(|gateway| gateway.cluster.clone())
     }
@@ -347,7 +350,7 @@ impl Gateways {
         outbound.iter().find(|gateway| *gateway.hash == *hash).cloned()
     }
 
-    /// Refuses the server behind `link` if one of this cluster has its `name`.
+    /// Rejects the remote server if a server of this cluster has the same `name`.
     fn check_name(&self, server: &Server, link: &ServerLink, name: &str) -> Result<(), Refused> {
         let others = server
             .cluster

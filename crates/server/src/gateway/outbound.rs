@@ -33,14 +33,15 @@ struct Task {
     /// The URL that was dialled.
     url: RouteUrl,
     subs: RemoteSubs,
-    /// Accounts of which the other cluster wants everything until it announces its interest.
+    /// The `>` subscriptions of accounts in optimistic mode, in which the other cluster gets all messages until it
+    /// announces its interest.
     everything: HashMap<Box<[u8]>, Arc<Sub>>,
-    /// Whether the other side has accepted this server.
+    /// Whether the remote server has accepted this one, as its first PONG shows.
     is_admitted: bool,
     is_over: bool,
 }
 
-/// Serves the connection to `cluster` until it ends; returns whether the other side accepted this server.
+/// Serves the connection to `cluster` until it closes. Returns whether the remote server accepted this one.
 pub(super) async fn serve(
     server: &Arc<Server>,
     gateways: &Arc<Gateways>,
@@ -181,7 +182,7 @@ async fn shake(
         .encode(&mut lines);
     // Not traced, since they may include a password.
     let _closed = link.conn.outbound.queue_protocol(&lines);
-    // In the same write: a later one may fail before a refusal has been read.
+    // Sent in the same write: a second write could fail before the remote server's rejection has been read.
     link.probe();
     link.flush();
     tracing::debug!(
@@ -241,7 +242,8 @@ impl Task {
         }
     }
 
-    /// Passes the other cluster's addresses to servers of this one.
+    /// Handles an INFO without a gateway command: records the other cluster's addresses, and gossips them within this
+    /// cluster.
     fn on_description(&self, info: &RouteInfo, is_first: bool) {
         let cluster = &self.gateway.cluster;
         let is_news = self
@@ -253,14 +255,14 @@ impl Task {
         }
     }
 
-    /// Subscribes an old server to everything, until it announces otherwise.
+    /// Puts all accounts in optimistic mode, for an old nats-server that does not start in interest-only mode.
     fn want_everything(&mut self) {
         for account in self.server.accounts.all() {
             self.on_account(account.name.as_bytes(), true);
         }
     }
 
-    /// Notes whether the other cluster wants everything of an account, or announces its interest.
+    /// Turns optimistic mode on or off for the account `name`.
     fn on_account(&mut self, name: &[u8], is_wanted: bool) {
         let account = std::str::from_utf8(name).ok();
         let Some(account) = account.and_then(|name| self.server.accounts.get(name)) else {
@@ -281,7 +283,7 @@ impl Task {
         }
     }
 
-    /// Subjects that the other cluster excludes from an account of which it wants everything.
+    /// The no-interest subjects of `account`, if it is in optimistic mode.
     fn unwanted(&self, account: &[u8]) -> Option<&Unwanted> {
         match &self.everything.get(account)?.target {
             Target::Gateway(remote) => remote.unwanted.as_ref(),

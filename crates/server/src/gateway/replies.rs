@@ -1,5 +1,6 @@
-//! Replies between clusters: `_GR_.<cluster>.<server>.<reply>` names the requester, so that an answer can arrive before
-//! the requester's interest does. The responder sees the plain reply; its server keeps the long one for a while.
+//! Reply subjects across clusters. `_GR_.<cluster>.<server>.<reply>` names the requester's server, so that a response
+//! can be routed before the requester's interest has propagated. The responder sees the original reply subject; its
+//! server caches the prefixed one for a few seconds.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,21 +8,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use natterjack_subject::names::name_hash;
 use parking_lot::Mutex;
 
-/// Prefix of such replies.
+/// Prefix of gateway reply subjects.
 pub(crate) const PREFIX: &[u8] = b"_GR_.";
-/// Length of cluster and server hashes in them.
+/// Length of the cluster and server hashes in a gateway reply subject.
 const HASH_LEN: usize = 6;
-/// Least time a reply is kept, nanoseconds; the most is twice as long.
+/// How long a reply subject is cached at least, in nanoseconds. It expires after twice that.
 const MEMORY_NS: u64 = 2_000_000_000;
-/// Most replies kept per such period.
+/// Most reply subjects cached per [`TTL_NS`].
 const REPLIES_MAX: usize = 64 * 1024;
 
-/// Hash of a cluster's name, or of a server's id, in replies.
+/// Hashes a cluster name or a server id for a gateway reply subject.
 pub(crate) fn hash(name: &str) -> Box<[u8]> {
     name_hash(name, HASH_LEN).into_bytes().into()
 }
 
-/// Parts of such a reply.
+/// The parts of a gateway reply subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Origin<'a> {
     /// Hash of the requester's cluster.
@@ -33,7 +34,7 @@ pub(crate) struct Origin<'a> {
 }
 
 impl<'a> Origin<'a> {
-    /// Parses a reply.
+    /// Returns `None` if `subject` is not a gateway reply subject.
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
         let rest = subject.strip_prefix(PREFIX)?;
         let (cluster, rest) = rest.split_at_checked(HASH_LEN)?;
@@ -55,7 +56,7 @@ struct Memory {
 }
 
 impl Memory {
-    /// Expires old replies.
+    /// Starts a new generation if one is due, which expires the oldest entries.
     fn turn(&mut self, now_ns: u64) {
         let age = now_ns.saturating_sub(self.turned_ns);
         if age < MEMORY_NS {
@@ -69,16 +70,16 @@ impl Memory {
     }
 }
 
-/// Replies of requesters in other clusters, by plain reply.
+/// Gateway reply subjects of requesters in other clusters, by original reply subject.
 #[derive(Debug, Default)]
 pub(crate) struct Replies {
-    /// Whether there are any, checked for each publish.
+    /// Whether the cache has entries. Checked on every publish, without the lock.
     any: AtomicBool,
     memory: Mutex<Memory>,
 }
 
 impl Replies {
-    /// Maps `plain` to `far`. If there are too many it is dropped, since interest will deliver the answer too.
+    /// Maps `original` to `prefixed`. A full cache drops the entry, since ordinary interest delivers the response too.
     pub(crate) fn remember(&self, plain: &[u8], far: &[u8], now_ns: u64) {
         let mut memory = self.memory.lock();
         memory.turn(now_ns);
@@ -88,7 +89,7 @@ impl Replies {
         }
     }
 
-    /// The long reply for `plain`, if a requester in another cluster used it recently.
+    /// The gateway reply subject for `original`, if a requester in another cluster used it recently.
     pub(crate) fn far(&self, plain: &[u8], now_ns: impl FnOnce() -> u64) -> Option<Box<[u8]>> {
         if !self.any.load(Ordering::Acquire) {
             return None;

@@ -1,4 +1,4 @@
-//! TLS of gateways: the handshake comes first.
+//! Sets up a gateway connection and its TLS, which starts before any protocol line.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 const PING_INTERVAL_NS_MAX: u64 = 15_000_000_000;
 
 impl Gateways {
-    /// Begins a gateway connection.
+    /// Creates the link for a new gateway connection.
     pub(super) fn opened(
         &self,
         server: &Arc<Server>,

@@ -1,4 +1,12 @@
-//! Accepts leaf nodes: INFO, TLS, and the CONNECT by which a leaf node comes into its account.
+//! The hub's side of the leaf node handshake.
+//!
+//! 1. The hub sends INFO with a nonce. The TLS handshake follows it, or precedes it with `handshake_first`.
+//! 2. A leaf node that wants compression sends INFO, and the hub repeats its own as the first compressed line.
+//! 3. The leaf node sends CONNECT. The hub checks its cluster name and version, and authenticates it into an account.
+//! 4. The hub sends an INFO with `connect_info`, which has the account, the permissions, and whether JetStream is
+//!    extended.
+//!
+//! No interest or message is accepted before the last step. Nothing is stored, so a reconnect starts from the first.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -71,7 +79,7 @@ async fn serve(server: Arc<Server>, leafs: Arc<LeafNodes>, io: Io, address: Sock
     let terms = Box::pin(shake(&server, &leafs, &mut link, &nonce)).await;
     drop(slot);
     match terms {
-        // Boxed: a connection holds no memory for this future before its login.
+        // Boxed, so that an unauthenticated connection holds no memory for this future.
         Ok(terms) => drop(Box::pin(task::run(server, leafs, link, terms, None)).await),
         Err(refused) => {
             link.refuse(refused);
@@ -95,7 +103,7 @@ async fn is_tls_first(leafs: &LeafNodes, link: &ServerLink) -> bool {
     }
 }
 
-/// Does the TLS handshake if leaf nodes use TLS. A WebSocket connection had its handshake before.
+/// Runs the TLS handshake if leaf nodes use TLS. A WebSocket connection has already had its own.
 async fn encrypt(leafs: &LeafNodes, link: &ServerLink, is_first: bool) -> Result<(), Refused> {
     if link.conn.io.websocket().is_some() {
         return Ok(());
@@ -125,7 +133,7 @@ async fn shake(
     link: &mut ServerLink,
     nonce: &str,
 ) -> Result<Terms, Refused> {
-    // Boxed, like the login below: a connection that stays silent holds no memory for them.
+    // Boxed, like the login below, so that an idle connection holds no memory for these futures.
     let is_first = Box::pin(is_tls_first(leafs, link)).await;
     if is_first {
         Box::pin(encrypt(leafs, link, true)).await?;
@@ -134,7 +142,7 @@ async fn shake(
     info.client_id = link.conn.id;
     nonce.clone_into(&mut info.nonce);
     if link.conn.io.websocket().is_some() {
-        // A WebSocket compresses its messages itself. Some leaf nodes would compress its frames once more.
+        // WebSocket has its own compression. Some leaf nodes would compress its frames a second time.
         Compression::Off.name().clone_into(&mut info.compression);
     }
     tell(link, &info);
@@ -147,7 +155,7 @@ async fn shake(
     let connect = loop {
         match link.hear(deadline, &late).await? {
             Heard::Connect(json) => break json,
-            // A leaf node that wants compression says so first, and gets another INFO.
+            // A leaf node that wants compression sends INFO first, and gets another INFO in response.
             Heard::Info(json) => {
                 let theirs = LeafInfo::parse(&json).map_err(violation)?.compression;
                 let own = match link.conn.io.websocket() {
@@ -178,7 +186,7 @@ fn tell(link: &ServerLink, info: &LeafInfo) {
     link.flush();
 }
 
-/// Refuses a connection that is not from a leaf node of this server.
+/// Rejects clients, gateways, and leaf nodes with an invalid or identical cluster name or too old a version.
 fn check(
     server: &Server,
     leafs: &LeafNodes,
@@ -206,7 +214,8 @@ fn check(
     if let Some(wanted) = version(least)
         && version(&connect.version).is_none_or(|theirs| theirs < wanted)
     {
-        // Old servers stay away for the right time only if they know the sender of the error.
+        // Old nats-server versions apply the right reconnect delay only if an INFO has identified the sender of the
+        // error.
         tell(link, &leafs.info(server, link.conn.io.local_address()));
         let text = format!("connection rejected since minimum version required is {least:?}");
         return Err(Refused::saying(text, CloseReason::MinimumVersionRequired));
@@ -214,7 +223,7 @@ fn check(
     Ok(())
 }
 
-/// Whether `account` has as many leaf nodes as it may have, on all servers together.
+/// Whether `account` has reached its limit of leaf nodes, counted over all servers.
 fn is_full(server: &Server, account: &Account) -> bool {
     let most = account.limits.lock().max_leaf_nodes;
     let held =
@@ -252,7 +261,7 @@ fn refuse(server: &Arc<Server>, link: &ServerLink, client: Connect, denied: &Den
     Refused::silently(denied.reason)
 }
 
-/// Logs the leaf node in to its user's account, and sends it its permissions.
+/// Authenticates the leaf node into its user's account, and sends it its permissions.
 async fn enter(
     server: &Arc<Server>,
     leafs: &LeafNodes,

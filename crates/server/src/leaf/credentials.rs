@@ -8,7 +8,7 @@ pub(super) fn read(path: &str) -> io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Variables that are not set stay as they are written.
+/// Expands `~` and environment variables in `path`. Unset variables are left as written.
 fn expand(path: &str, variable: impl Fn(&str) -> Option<String>) -> String {
     let mut parts = path.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();

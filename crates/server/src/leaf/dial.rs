@@ -1,4 +1,5 @@
-//! Keeps this server connected to a hub: tries the hub's servers in turn, reconnects, and waits longer after lasting errors.
+//! Keeps this server connected to a hub: tries the hub's servers in turn, reconnects, and waits longer after persistent
+//! errors.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ use crate::tls::Endpoint;
 /// Most hub addresses remembered from the hub's INFO.
 const DISCOVERED_MAX: usize = 64;
 
-/// Addresses of a hub, the next one to try first.
+/// Addresses of a hub, tried round-robin.
 #[derive(Debug)]
 struct Urls {
     configured: Vec<RouteUrl>,
@@ -81,7 +82,7 @@ impl Urls {
     }
 }
 
-/// Keeps a connection to the hub of `remote` open until the server shuts down.
+/// Maintains the connection to the hub of `remote` until shutdown.
 pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Remote) {
     let urls = Arc::new(Mutex::new(Urls::new(&remote)));
     let tls_names = TlsNames::default();
@@ -132,10 +133,11 @@ pub(super) async fn keep(server: Arc<Server>, leafs: Arc<LeafNodes>, remote: Rem
     }
 }
 
-/// The absence of a hub. While it lasts, other servers lead the account's streams if the configuration says so.
+/// Tracks a lost hub connection. While it is down, other servers lead the account's streams, if the remote is
+/// configured to migrate them.
 #[derive(Debug, Default)]
 struct Absence {
-    /// Holds one task at most, which ends with the absence.
+    /// At most one task, which is aborted when the hub is connected again.
     begun: JoinSet<()>,
 }
 
@@ -168,7 +170,7 @@ async fn reach(address: &str, wait_ns: u64) -> Result<(Io, SocketAddr), String> 
     Ok((Io::tcp(stream), peer))
 }
 
-/// Encrypts the way to the proxy at `peer`, whose certificate must name `host`.
+/// Runs the TLS handshake with the proxy at `peer`, whose certificate must name `host`.
 async fn secure(io: &Io, tls: &Tls, host: &str, peer: SocketAddr) -> Result<(), String> {
     let endpoint = Endpoint::of_client(tls)?;
     let stream = io.socket().ok_or("the connection is closed")?;
@@ -195,7 +197,7 @@ async fn through(proxy: &Proxy, address: &str, usual_ns: u64) -> Result<(Io, Soc
     Ok((io, peer))
 }
 
-/// Waits until this server's cluster has another name.
+/// Waits until this server's cluster name changes.
 async fn renamed(renames: Option<watch::Receiver<()>>) {
     match renames {
         Some(mut renames) => drop(renames.changed().await),
@@ -214,8 +216,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Connects to `url` and serves the connection until it ends; gives how long the hub is to be left alone, if longer than
-    /// usual.
+    /// Connects to `url` and serves the connection until it closes. Returns the reconnect delay if it differs from the
+    /// default.
     async fn run(&mut self, url: &RouteUrl) -> Result<Option<Duration>, String> {
         let (server, remote) = (self.server, self.remote);
         let name = remote.local_account();
@@ -283,7 +285,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Remembers further addresses of the hub, unless the configuration ignores them.
+    /// Returns the callback that records the addresses in the hub's INFO, unless the configuration ignores them.
     fn discovered(&self) -> Discovered {
         let urls = Arc::clone(self.urls);
         let is_ignored = self.remote.ignore_discovered;

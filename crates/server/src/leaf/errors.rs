@@ -1,22 +1,23 @@
-//! Errors that a hub sends before it closes a connection, and the leaf node's pause after each. Texts are nats-server's.
+//! Errors that a hub sends before it closes a connection, and the leaf node's reconnect delay after each. The texts are
+//! nats-server's.
 
 use std::time::Duration;
 
 use crate::conn::Conn;
 
-/// Pause after an error that only a change of configuration solves.
+/// Reconnect delay after an error that only a configuration change fixes.
 const LONG: Duration = Duration::from_secs(30);
-/// Pause after an error that only a new version of either server solves.
+/// Reconnect delay after an error that only a new version of either server fixes.
 const SHORT: Duration = Duration::from_secs(5);
-/// Refuses a server whose cluster has the same name as this one's.
+/// Error for a remote server whose cluster has the same name as this one's.
 pub(super) const SAME_CLUSTER: &str = "remote leafnode has same cluster name";
 
-/// Reports a loop: an account receives its own interest.
+/// Error for a loop, in which an account receives its own interest.
 pub(super) fn loop_detected(account: &str) -> String {
     format!("Loop detected for leafnode account={account:?}. Delaying attempt to reconnect for 30s")
 }
 
-/// Pause after the error `text`, if longer than usual, and its text for the log.
+/// Returns the reconnect delay for the error `text` and the line to log, or `None` if the default delay applies.
 pub(super) fn pause_after(text: &str) -> Option<(Duration, Option<String>)> {
     let line = |why: &str, pause: Duration| {
         let seconds = pause.as_secs();
@@ -36,7 +37,7 @@ pub(super) fn pause_after(text: &str) -> Option<(Duration, Option<String>)> {
     text.starts_with("Permissions Violation").then_some((LONG, None))
 }
 
-/// Logs the error `text` received on `conn`, and returns the pause after it, if longer than usual.
+/// Logs the error `text` received on `conn`. Returns the reconnect delay if it is longer than the default.
 pub(super) fn log_error(conn: &Conn, text: &str) -> Option<Duration> {
     let label = conn.label();
     tracing::error!("{label} - Leafnode Error '{text}'");

@@ -1,8 +1,13 @@
-//! Whether this server joins the JetStream of its hub, as it does when their system accounts are linked and their domains equal.
+//! Decides whether this server extends the JetStream of its hub, which requires linked system accounts and equal
+//! domains.
 //!
-//! The handshake of each link settles whether it carries the JetStream API: the hub offers that in its INFO, the leaf node asks
-//! in its CONNECT, and the hub's answer confirms. The link of the system account decides for the whole server, so the links of
-//! other accounts wait for it. Raft then runs in [tunnels](crate::peers::tunnel).
+//! The handshake of each link negotiates whether it carries the JetStream API: the hub offers that in its INFO, the
+//! leaf node requests it in its CONNECT, and the hub's response confirms. The link of the system account decides for
+//! the whole server, so the links of other accounts wait for it. Raft then runs in [tunnels](crate::peers::tunnel).
+//!
+//! A server that is configured to extend starts as `Undecided`, and becomes `Extending` or `Separate` with the hub's
+//! response. `Separate` can still become `Extending`, but never the reverse. A voter of a meta group stays `Separate`.
+//! The state is kept in memory only, and is decided again after a restart.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -17,9 +22,9 @@ use crate::account::Account;
 use crate::clock;
 use crate::server::Server;
 
-/// Longest wait of other accounts' links for the link of the system account. Those that connect before it reconnect.
+/// How long the links of other accounts wait for that of the system account. A link that connects too early reconnects.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait for the stored members of the meta group.
+/// How long to wait for the meta group's membership to be loaded from the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 const STORE_POLL: Duration = Duration::from_millis(10);
 
@@ -27,27 +32,28 @@ const STORE_POLL: Duration = Duration::from_millis(10);
 enum State {
     /// The hub has not been reached yet, so no meta group is bootstrapped here.
     Undecided,
-    /// This server keeps its own JetStream.
+    /// This server runs its own JetStream.
     Separate,
     /// This server extends the JetStream of these hub clusters.
     Extending(BTreeSet<String>),
 }
 
-/// This server's part in its hub's JetStream.
+/// Whether this server extends the JetStream of a hub.
 #[derive(Debug)]
 pub(crate) struct Extension {
     is_configured: bool,
     state: watch::Sender<State>,
 }
 
-/// Watches for hubs that this server joins from now on.
+/// Watches for hubs whose JetStream this server starts to extend.
 pub(super) struct Joins {
     before: State,
     state: watch::Receiver<State>,
 }
 
 impl Joins {
-    /// Ends when this server joins the cluster of `hub`, if the link to it was opened too early to carry the JetStream API.
+    /// Completes when this server starts to extend the cluster of `hub`, if the link was opened too early to carry the
+    /// JetStream API. Otherwise never completes.
     pub(super) async fn outdates(mut self, hub: &LeafInfo) {
         let is_settled = hub.nj_extends || self.before.extends(&hub.cluster);
         if is_settled
@@ -66,7 +72,8 @@ fn has_hint(server: &Server, hint: &str) -> bool {
     server.options.jetstream.extension_hint.eq_ignore_ascii_case(hint)
 }
 
-/// Whether `server` can be part of a JetStream cluster. One without JetStream says so by a domain or the hint, and only forwards.
+/// Whether `server` can be part of a JetStream cluster. A server without JetStream opts in with a domain or
+/// `extension_hint`, and only forwards requests.
 fn can_share(server: &Server) -> bool {
     let jetstream = &server.options.jetstream;
     let has_members = if jetstream.enabled {
@@ -82,13 +89,13 @@ fn can_share(server: &Server) -> bool {
     (has_members || has_hint(server, "will_extend")) && !uses_default_domain
 }
 
-/// Whether this server, as a hub, lets leaf nodes join its JetStream.
+/// Whether this server, as a hub, lets leaf nodes extend its JetStream.
 pub(super) fn offers(server: &Server) -> bool {
     can_share(server) && (server.peers.get().is_some() || !server.options.jetstream.enabled)
 }
 
-/// Whether the link that `connect` opens to this hub carries the JetStream API. Streams belong to accounts by name, so both sides
-/// must call the account alike.
+/// Whether the link that `connect` opens to this hub carries the JetStream API. Streams belong to accounts by name, so
+/// the account must have the same name on both sides.
 pub(super) fn accepts(server: &Server, account: &Account, connect: &LeafConnect) -> bool {
     connect.nj_extends
         && offers(server)
@@ -96,7 +103,8 @@ pub(super) fn accepts(server: &Server, account: &Account, connect: &LeafConnect)
         && *connect.remote_account == *account.name
 }
 
-/// Whether this server votes in a meta group, which it must not leave for the hub's. `None` until its store is read.
+/// Whether this server is a voter of a meta group, which it must not leave for the hub's. `None` until the store is
+/// loaded.
 fn is_voter(server: &Server) -> Option<bool> {
     let Some(jetstream) = server.jetstream() else {
         return Some(false);
@@ -124,22 +132,22 @@ impl Extension {
         }
     }
 
-    /// Whether the configuration lets this server join a hub.
+    /// Whether the configuration lets this server extend a hub's JetStream.
     pub(crate) const fn is_configured(&self) -> bool {
         self.is_configured
     }
 
-    /// Whether this server has joined a hub.
+    /// Whether this server extends a hub's JetStream.
     pub(crate) fn is_extending(&self) -> bool {
         matches!(*self.state.borrow(), State::Extending(_))
     }
 
-    /// Whether this server has joined a hub, or still may.
+    /// Whether this server extends a hub's JetStream, or has not decided yet.
     pub(crate) fn may_extend(&self) -> bool {
         *self.state.borrow() != State::Separate
     }
 
-    /// Waits until the handshake with `remote` can tell whether to extend.
+    /// Waits until it is known whether the handshake with `remote` should request the extension.
     pub(super) async fn await_decision(&self, server: &Server, remote: &Remote) {
         if *self.state.borrow() != State::Undecided {
             return;
@@ -168,7 +176,7 @@ impl Extension {
         }
     }
 
-    /// Whether to ask the hub that sent `offer` for the JetStream API of `account`.
+    /// Whether to request the JetStream API of `account` from the hub that sent `offer`.
     pub(super) fn requests(&self, server: &Server, account: &Account, offer: &LeafInfo) -> bool {
         if !self.is_configured || !offer.nj_extends || offer.domain != server.options.jetstream.domain {
             return false;
@@ -186,7 +194,7 @@ impl Extension {
         !is_voter
     }
 
-    /// Takes the decision from a hub's `answer` on a link of the system account.
+    /// Updates the state from a hub's `response` on a link of the system account.
     pub(super) fn decide(&self, server: &Server, answer: &LeafInfo) {
         let has_changed = self.state.send_if_modified(|state| {
             let next = state.after(answer.nj_extends.then_some(&answer.cluster));
@@ -200,7 +208,7 @@ impl Extension {
         }
     }
 
-    /// Starts watching for hubs that this server joins.
+    /// Starts watching for hubs whose JetStream this server extends.
     pub(super) fn watch(&self) -> Joins {
         Joins {
             before: self.state.borrow().clone(),
@@ -214,7 +222,7 @@ impl State {
         matches!(self, Self::Extending(hubs) if hubs.contains(cluster))
     }
 
-    /// The state after a hub's answer; `accepted_by` is its cluster if it lets this server join.
+    /// The state after a hub's response; `accepted_by` is the hub's cluster if it accepted the extension.
     fn after(&self, accepted_by: Option<&String>) -> Self {
         match (self, accepted_by) {
             (Self::Extending(hubs), _) => Self::Extending(hubs.iter().chain(accepted_by).cloned().collect()),

@@ -21,10 +21,10 @@ use crate::router::sub::{Sub, SubRef, Target};
 #[derive(Debug)]
 struct SentInterest {
     leaf: Arc<Leaf>,
-    /// Subscriptions sent, with their weight. One made during the first full send counts once.
+    /// Weight of each announced subscription, by id, so that one added during the initial sync is counted only once.
     counted: HashMap<u64, usize>,
     counts: Counts,
-    /// Subjects that this server's mappings replace.
+    /// Source subjects of this server's subject mappings.
     mapped: Vec<Box<[u8]>>,
 }
 
@@ -46,12 +46,13 @@ fn weight(leaf: &Leaf, sub: &Sub) -> usize {
             }
             of(&remote.weight)
         }
-        // A hub tells of other clusters, and each server of a leaf node's cluster has its own connections to them.
+        // A hub announces the interest of other clusters. A leaf node does not: each server of its cluster has its own
+        // gateways.
         Target::Gateway(_) => usize::from(!leaf.is_spoke),
         Target::Leaf(remote) => {
             let other = &remote.leaf;
             let is_hidden = leaf.is_isolated || (leaf.is_spoke && other.is_spoke);
-            // A leaf node's own interest is hidden from it, unless it came through an import from another account.
+            // A leaf node's own interest is not echoed to it, unless it came through an import from another account.
             let is_own = Arc::ptr_eq(&other.account, &leaf.account)
                 && (std::ptr::eq(&**other, leaf) || is_of(other.remote_cluster.as_bytes()));
             if is_own || (is_hidden && !is_loop) {
@@ -62,7 +63,7 @@ fn weight(leaf: &Leaf, sub: &Sub) -> usize {
     }
 }
 
-/// A subscription that imports from another account counts once, as the subscription it was made for.
+/// Weight of a subscription that imports from another account: that of the original subscription, but at most 1.
 fn weight_once(leaf: &Leaf, sub: &Sub) -> usize {
     weight(leaf, sub).min(1)
 }
@@ -146,7 +147,7 @@ impl Leafs {
             .collect()
     }
 
-    /// The subject that only this account announces: receiving interest in it means that there is a loop.
+    /// The account's unique loop detection subject. Receiving interest in it means that there is a loop.
     pub(super) fn own_loop(&self) -> &[u8] {
         self.own_loop.get_or_init(|| {
             let name = nuid(&mut rand::random);
@@ -167,7 +168,7 @@ impl Leafs {
         }
     }
 
-    /// Withdraws a subscription that ended, from the connections that `is_concerned` selects.
+    /// Withdraws a removed subscription from the connections that `applies_to` selects.
     pub(crate) fn left(&self, sub: &Sub, is_concerned: impl Fn(&Leaf) -> bool) {
         if self.any() {
             let mut all = self.told.lock();
@@ -183,7 +184,7 @@ impl Leafs {
         }
     }
 
-    /// Sends the server behind `leaf` all interest, and every change from now on.
+    /// Sends the account's complete interest over `leaf`, and every later change.
     pub(super) fn attach(&self, account: &Account, leaf: &Arc<Leaf>) {
         let mut all = self.told.lock();
         self.any.store(true, Ordering::Release);

@@ -1,4 +1,4 @@
-//! One connection between a leaf node and its hub, as tasks that send messages over it use it.
+//! The shared handle of a connection between a leaf node and its hub, through which other tasks send messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -16,7 +16,8 @@ use crate::conn::{CloseReason, Conn};
 use crate::router::message::{Routed, Via};
 use crate::server_link::{self, current_level, say};
 
-/// Prefixes of replies that only servers make. The other servers of a leaf node's cluster may lack the way back for them.
+/// Prefixes of reply subjects that only servers generate. The other servers of a leaf node's cluster may have no return
+/// path for them.
 const REPLIES: [&[u8]; 4] = [b"$JS.ACK.", b"_R_.", b"_GR_.", b"$GR."];
 
 /// A connection to a leaf node or to a hub, after its handshake.
@@ -38,7 +39,7 @@ pub(crate) struct Leaf {
     pub(crate) is_isolated: bool,
     /// The remote that this server dialled; `None` if it accepted the connection.
     pub(super) remote: Option<Remote>,
-    /// This server's setting for the compression, which a reload may change.
+    /// This server's compression setting, which a reload may change.
     pub(super) compression: Mutex<Compression>,
     /// Subjects whose messages may cross the connection.
     pub(crate) rules: Rules,
@@ -56,9 +57,9 @@ pub(crate) struct LeafSub {
 }
 
 impl Leaf {
-    /// Whether `message`, which is routed on `to`, goes to the other server's subscribers in `queue`. No message returns to its
-    /// server or cluster. A hub gets messages of this server and its leaf nodes only, since the rest of the cluster has
-    /// connections of its own.
+    /// Whether `message`, which is routed on `to`, is to be sent to the remote subscribers in `queue`. No message
+    /// returns to the server or cluster it came from. A hub gets only the messages of this server and its leaf nodes,
+    /// since the other servers of the cluster have their own connections.
     pub(crate) fn takes(&self, to: &[u8], queue: Option<&[u8]>, message: &Routed<'_>) -> bool {
         let concerns_it = match message.via {
             Via::Here | Via::Gateway => true,
@@ -68,7 +69,8 @@ impl Leaf {
         concerns_it && !message.is_of(Some(self.remote_cluster.as_bytes())) && self.rules.sends(to, queue)
     }
 
-    /// Applies the compression `mode` of a reload. Turning it on or off takes a new handshake.
+    /// Applies a reloaded compression `mode`. Turning compression on or off closes the connection, since it needs a new
+    /// handshake.
     pub(super) fn set_compression(&self, mode: Compression, thresholds: &RttThresholds) {
         let before = std::mem::replace(&mut *self.compression.lock(), mode);
         if before == mode || self.conn.io.websocket().is_some() {
@@ -101,7 +103,7 @@ impl Leaf {
         say(&self.conn, &line);
     }
 
-    /// Queues `message` as [`server_link::pass_on`] does.
+    /// Queues `message` as [`server_link::forward`] does.
     pub(crate) fn pass_on(&self, to: &[u8], queues: &[u8], message: &Routed<'_>) -> (Queued, bool) {
         if let Some(reply) = message.reply.filter(|_| self.rules.may_respond()) {
             self.conn.note_request(reply);

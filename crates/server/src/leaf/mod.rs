@@ -1,9 +1,10 @@
-//! Leaf nodes: servers outside of the cluster, each connected in one account. A leaf node and its hub exchange interest and
-//! messages, as far as permissions and the borders of their JetStream domains allow.
+//! Leaf nodes: servers outside the cluster, each connection bound to one account. A leaf node and its hub exchange
+//! interest and messages, as far as permissions and JetStream domains allow. A message is never sent back over the
+//! connection it came from.
 //!
 //! ```text
-//!   Account::subscribe ─▶ Leafs ─▶ LS+ over each Leaf of the account ─▶ Sub with Target::Leaf over there
-//!   Lane::route ─▶ Target::Leaf ─▶ Leaf::pass_on ─▶ LMSG ─▶ task ─▶ Lane::route, but not back
+//!   Account::subscribe ─▶ Leafs ─▶ LS+ over each Leaf of the account ─▶ Sub with Target::Leaf on the remote server
+//!   Dispatcher::route ─▶ Target::Leaf ─▶ Leaf::forward ─▶ LMSG ─▶ task ─▶ the remote server's Dispatcher
 //! ```
 
 mod accept;
@@ -55,10 +56,10 @@ fn compression(options: &leafnodes::LeafNodes, remote: Option<&Remote>) -> Compr
 /// The connections of this server to leaf nodes and hubs.
 #[derive(Debug)]
 pub(crate) struct LeafNodes {
-    /// The `leafnodes` block at the start of the server; `hubs` has the present hubs.
+    /// The `leafnodes` block at startup; `hubs` follows reloads.
     pub(crate) options: leafnodes::LeafNodes,
     hubs: Mutex<Hubs>,
-    /// Whether this server joins the JetStream of a hub.
+    /// Whether this server extends the JetStream of a hub.
     pub(crate) extension: Extension,
     /// Address of the leaf node listener.
     pub(crate) listening: OnceLock<SocketAddr>,
@@ -70,11 +71,11 @@ pub(crate) struct LeafNodes {
 /// The hubs of this server.
 #[derive(Debug, Default)]
 struct Hubs {
-    /// The hubs of the present configuration.
+    /// The remotes of the current configuration.
     remotes: Vec<Remote>,
-    /// The present `compression` of the block.
+    /// The current `compression` of the `leafnodes` block.
     compression: String,
-    /// One task per enabled hub; it keeps the connection open.
+    /// The reconnect loop of each enabled remote.
     tasks: Vec<(Remote, AbortHandle)>,
 }
 
@@ -98,7 +99,7 @@ pub(crate) fn prepare(server: &Server, options: leafnodes::LeafNodes, tls: Optio
 /// Starts the leaf node listener and dials the hubs.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log if the listener cannot bind.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let Some(leafs) = server.leafnodes.get() else {
         return Ok(());
@@ -133,7 +134,7 @@ pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr) {
     accept::admit(server, leafs, io, address);
 }
 
-/// Disconnects hubs that a reload removed, and dials new ones. `fresh` has the present hubs.
+/// Applies the reloaded `leafnodes` block `fresh`: updates compression, disconnects removed hubs, and dials new ones.
 pub(crate) fn follow(server: &Arc<Server>, fresh: leafnodes::LeafNodes, changes: &leafnodes::Hubs) {
     let Some(leafs) = server.leafnodes.get() else {
         return;
@@ -171,7 +172,7 @@ pub(crate) fn follow(server: &Arc<Server>, fresh: leafnodes::LeafNodes, changes:
 }
 
 impl LeafNodes {
-    /// The hubs of the present configuration.
+    /// The remotes of the current configuration.
     pub(crate) fn remotes(&self) -> Vec<Remote> {
         self.hubs.lock().remotes.clone()
     }
@@ -182,10 +183,10 @@ impl LeafNodes {
         self.hubs.lock().remotes.iter().find(is_same).cloned()
     }
 
-    /// Compares the configuration in force with `fresh`.
+    /// Compares the active configuration with `fresh`.
     ///
     /// # Errors
-    /// A text for the log, when they take a restart.
+    /// Returns the message to log if a change requires a restart.
     pub(crate) fn changes(&self, fresh: &leafnodes::LeafNodes) -> Result<leafnodes::Hubs, String> {
         let mut now = self.options.clone();
         now.remotes = self.remotes();
@@ -230,7 +231,7 @@ impl LeafNodes {
         Some(listen::join(&host, port))
     }
 
-    /// Sends the leaf nodes the present addresses of the cluster.
+    /// Sends the cluster's current addresses to its leaf nodes.
     pub(crate) fn tell_addresses(&self, server: &Server) {
         for leaf in self.links().iter().filter(|leaf| !leaf.is_spoke) {
             let mut line = Vec::new();
@@ -270,10 +271,10 @@ impl LeafNodes {
         info
     }
 
-    /// Starts interest and messages over `leaf`. Closes an older connection between the same servers and accounts.
+    /// Registers `leaf`, and closes an older connection between the same servers and accounts.
     fn add(&self, leaf: &Arc<Leaf>) {
         let is_same = |other: &Arc<Leaf>| {
-            // Different hubs may have the same name, and it is the accepting side that sees a duplicate.
+            // Only the accepting side detects duplicates, since different hubs may have the same name.
             other.remote.is_none()
                 && leaf.remote.is_none()
                 && !leaf.remote_name.is_empty()

@@ -1,4 +1,4 @@
-//! The permissions of a connection between a leaf node and its hub, from the view of one of the two.
+//! The permissions of a connection between a leaf node and its hub, as one side enforces them.
 
 use natterjack_auth::access::{Action, Party, decide, is_internal};
 use natterjack_auth::{Permissions, Rule, SubjectRules};
@@ -7,13 +7,14 @@ use natterjack_subject::is_literal;
 
 use crate::server_link::announced;
 
-/// Prefix of the subject by which an account detects a loop.
+/// Prefix of loop detection subjects.
 pub(super) const LOOP: &[u8] = b"$LDS.";
-/// The JetStream API of a server itself.
+/// The server's own JetStream API.
 const API: &str = "$JS.API.>";
-/// JetStream subjects that do not cross.
+/// JetStream subjects that are denied between separate JetStream systems.
 const JETSTREAM: [&str; 3] = [API, "$KV.>", "$OBJ.>"];
-/// The usual reply subjects. A leaf node with `allow_responses` is asked for them, and each message must answer a request.
+/// Common reply subjects. Interest in them is announced to a leaf node with `allow_responses`, and each message must
+/// answer a request.
 const RESPONSES: [&str; 3] = ["_INBOX.>", "_R_.>", "$JS.ACK.>"];
 
 /// Subjects allowed and denied on a connection. As for a client, `publish` limits the messages that come from the other
@@ -22,13 +23,13 @@ const RESPONSES: [&str; 3] = ["_INBOX.>", "_R_.>", "$JS.ACK.>"];
 pub(crate) struct Rules {
     /// The permissions that both servers know from the handshake.
     agreed: Permissions,
-    /// The same with this server's own deny entries.
+    /// `agreed` plus this server's own deny entries.
     enforced: Permissions,
-    /// `enforced` with the subjects on which responses may come, if the other server may send any.
+    /// `enforced` plus the reply subjects, if the remote server has `allow_responses`.
     wanted: Option<Permissions>,
-    /// The permissions for requests to this server's JetStream API, if it takes them despite its own deny entries.
+    /// The permissions for requests to this server's JetStream API, if it accepts them despite its own deny entries.
     api: Option<Permissions>,
-    /// Set for a hub that closes the connection on literal interest that only an entry for a queue group allows.
+    /// Set for a hub that closes the connection on interest in a literal subject that only a queue group entry allows.
     pub(super) ignores_queue_entries: bool,
 }
 
@@ -64,7 +65,7 @@ impl Rules {
         }
     }
 
-    /// Denies sending on `out` and accepting on `into` as well.
+    /// Also denies sending on the subjects `outgoing`, and accepting on `incoming`.
     pub(crate) fn denying<'a>(
         mut self,
         out: impl IntoIterator<Item = &'a str>,
@@ -78,7 +79,7 @@ impl Rules {
         self
     }
 
-    /// Keeps the JetStream API open to the other server, as far as the present rules allow, whatever is denied later.
+    /// Keeps the JetStream API open to the remote server as far as the current rules allow, even if it is denied later.
     pub(super) fn offering_api(mut self) -> Self {
         self.api = Some(self.enforced.clone());
         self
@@ -89,7 +90,7 @@ impl Rules {
         self.wanted.is_some()
     }
 
-    /// Whether this server sends a message on `subject` to the other one's subscribers in `queue`.
+    /// Whether this server may send a message on `subject` to the remote subscribers in `queue`.
     pub(crate) fn sends(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         allows(&self.enforced, Action::Deliver, subject, queue)
     }
@@ -100,12 +101,12 @@ impl Rules {
         allows(api.unwrap_or(&self.enforced), Action::Publish, subject, None)
     }
 
-    /// Whether this server accepts the other one's interest in `subject`.
+    /// Whether this server accepts the remote server's interest in `subject`.
     pub(super) fn accepts_interest(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         allows(&self.enforced, Action::Subscribe, subject, queue)
     }
 
-    /// Whether this server announces interest in `subject`.
+    /// Whether this server may announce interest in `subject`.
     pub(crate) fn asks(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let api = self
             .api
@@ -117,14 +118,15 @@ impl Rules {
             && (!is_risky || allows(wanted, Action::Announce, subject, None))
     }
 
-    /// Whether a refused message on `subject` shows that the other server ignores its permissions. It cannot know this
-    /// server's own deny entries, nor which responses are due, and other versions treat internal subjects differently.
+    /// Whether a rejected message on `subject` shows that the remote server ignores its permissions. That server cannot
+    /// know this one's own deny entries or which responses are expected, and other versions treat internal subjects
+    /// differently.
     pub(super) fn is_publish_violation(&self, subject: &[u8]) -> bool {
         !self.may_respond() && !is_internal(subject) && !allows(&self.agreed, Action::Publish, subject, None)
     }
 
-    /// The same for refused interest. nats-server announces every queue group of an allowed subject, and wildcards are
-    /// filtered per message.
+    /// Like [`Self::is_publish_violation`], for rejected interest. nats-server announces every queue group of an
+    /// allowed subject, and wildcards are filtered per message.
     pub(super) fn is_subscribe_violation(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
         let allows = |queue| allows(&self.agreed, Action::Subscribe, subject, queue);
         is_literal(subject) && !is_internal(subject) && !allows(None) && !allows(queue)
@@ -133,7 +135,7 @@ impl Rules {
     /// The permissions to send to a leaf node: those for subscribing, and those for publishing.
     pub(super) fn encode(&self) -> (Option<SubjectPermission>, Option<SubjectPermission>) {
         let mut publish = self.agreed.publish.clone();
-        // An empty list reads as no limit, which lets responses on other reply subjects through as well.
+        // An empty list means no restriction, which also lets responses on other reply subjects through.
         if let Some(allow) = publish
             .allow
             .as_mut()
@@ -160,27 +162,28 @@ impl Rules {
     }
 }
 
-/// JetStream domain and state of one of the two servers.
+/// The JetStream setup of one side of a connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Side<'a> {
-    /// Its domain.
+    /// The JetStream domain.
     pub(crate) domain: &'a str,
-    /// Whether it has JetStream.
+    /// Whether JetStream is enabled.
     pub(crate) has_jetstream: bool,
 }
 
-/// Subjects that keep two JetStream systems apart.
+/// The subjects to deny between two separate JetStream systems.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SeparateSubjects {
     /// Subjects denied in both directions.
     pub(crate) both: Vec<&'static str>,
     /// API of the server's own domain; the server announces no interest in it.
     pub(crate) own: Option<String>,
-    /// Line for the log, when both servers have a domain or one has no JetStream.
+    /// Line to log if the domains differ or the local server has no JetStream.
     pub(crate) line: Option<String>,
 }
 
-/// Keeps JetStream of `here` and `there` apart. As nats-server's `addLeafNodeConnection`.
+/// Returns the subjects to deny between the `local` JetStream and that of `remote_domain`. Follows nats-server's
+/// `addLeafNodeConnection`.
 pub(crate) fn apart(here: Side<'_>, there: &str) -> SeparateSubjects {
     let has_domains = !here.has_jetstream || here.domain != there;
     SeparateSubjects {
@@ -195,7 +198,7 @@ pub(crate) fn apart(here: Side<'_>, there: &str) -> SeparateSubjects {
     }
 }
 
-/// Reads the rules of another server. An entry that does not parse allows and denies nothing.
+/// Parses the permissions in a remote server's INFO. Invalid entries are ignored.
 fn decode(told: Option<&SubjectPermission>) -> SubjectRules {
     let Some(told) = told else {
         return SubjectRules::default();

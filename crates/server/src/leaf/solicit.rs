@@ -1,4 +1,5 @@
-//! The leaf node's side of the handshake with a hub: the hub's INFO, TLS, CONNECT, and the hub's permissions.
+//! The leaf node's side of the handshake with a hub: the hub's INFO, TLS, compression, CONNECT, and the INFO with the
+//! hub's permissions. The `accept` module describes the steps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +28,10 @@ use crate::server::Server;
 use crate::server_link::{Heard, Refused, ServerLink, level};
 use crate::tls::renewal;
 
-/// Longest wait for the hub's answer to CONNECT, nanoseconds.
+/// How long to wait for the hub's response to CONNECT, in nanoseconds.
 const ANSWER_NS: u64 = 2_000_000_000;
 
-/// An unfinished handshake.
+/// A handshake in progress.
 pub(super) struct Solicited<'a> {
     pub(super) server: &'a Arc<Server>,
     pub(super) remote: &'a Remote,
@@ -40,7 +41,7 @@ pub(super) struct Solicited<'a> {
     pub(super) tls_names: &'a TlsNames,
     pub(super) account: &'a Arc<Account>,
     pub(super) link: &'a mut ServerLink,
-    /// Pause before the next attempt, if longer than usual.
+    /// Reconnect delay, if longer than the default.
     pub(super) pause: Option<Duration>,
 }
 
@@ -66,7 +67,7 @@ impl Solicited<'_> {
         self.pause = log_error(&self.link.conn, text).or(self.pause);
     }
 
-    /// Does the TLS handshake.
+    /// Runs the TLS handshake.
     async fn encrypt(&self, is_first: bool) -> Result<(), Refused> {
         let conn = &self.link.conn;
         let failed = |text: String| {
@@ -161,7 +162,7 @@ impl Solicited<'_> {
         Ok(connect)
     }
 
-    /// Logs in to the hub as a leaf node; returns the hub's last INFO as well.
+    /// Runs the handshake. Returns the negotiated terms and the hub's last INFO.
     pub(super) async fn shake(&mut self) -> Result<(Terms, LeafInfo), Refused> {
         let wants_tls = self.url.tls || self.remote.tls.is_some();
         let tls = self.remote.tls.as_ref();
@@ -217,7 +218,7 @@ impl Solicited<'_> {
         Ok((self.terms(&info), info))
     }
 
-    /// Compresses the connection if both sides want it; the hub sends its INFO again then.
+    /// Turns compression on if both sides want it. The hub then repeats its INFO.
     async fn compress(&mut self, first: LeafInfo) -> Result<LeafInfo, Refused> {
         let own = compression(&self.server.live.load().leafnodes, Some(self.remote));
         let mode = own.agreed(&first.compression);

@@ -35,7 +35,7 @@ use crate::server::Server;
 use crate::server_link::{Refused, ServerLink, Speaker, converse, line_of, routed, unquoted};
 use crate::{mqtt, remote, system};
 
-/// Result of a handshake.
+/// The terms negotiated in a handshake.
 pub(super) struct Terms {
     pub(super) account: Arc<Account>,
     /// Name, cluster and JetStream domain of the other server.
@@ -44,7 +44,7 @@ pub(super) struct Terms {
     pub(super) domain: String,
     pub(super) remote_account: String,
     pub(super) is_spoke: bool,
-    /// Whether both servers belong to one JetStream.
+    /// Whether both servers belong to the same JetStream cluster.
     pub(super) shares_jetstream: bool,
     pub(super) is_isolated: bool,
     pub(super) rules: Rules,
@@ -52,7 +52,7 @@ pub(super) struct Terms {
     pub(super) remote: Option<Remote>,
 }
 
-/// Takes further addresses of the hub from its INFO.
+/// Callback that records the addresses in a hub's INFO.
 pub(super) type Discovered = Box<dyn Fn(&LeafInfo) + Send>;
 
 struct Task {
@@ -65,13 +65,13 @@ struct Task {
     admission: Option<Arc<Admission>>,
     /// Subscriptions of the other server, by their `LS+` arguments without the weight.
     subs: HashMap<Box<[u8]>, Arc<Sub>>,
-    /// Pause before the next attempt, if longer than usual.
+    /// Reconnect delay, if longer than the default.
     pause: Option<Duration>,
     discovered: Option<Discovered>,
     is_over: bool,
 }
 
-/// A connection to another server whose handshake may take `timeout_ns`.
+/// Creates the link for a new leaf node connection, whose handshake may take `timeout_ns`.
 pub(super) fn opened(server: &Arc<Server>, io: Io, address: SocketAddr, timeout_ns: u64) -> ServerLink {
     let limits = &server.options.limits;
     let block = Arc::clone(&server.live.load().leafnodes);
@@ -98,7 +98,7 @@ pub(super) fn log_end(conn: &Conn, remote: Option<&str>) {
     );
 }
 
-/// The subject on which an answer to `reply` ends up.
+/// Strips all gateway reply prefixes from `reply`, which leaves the subject that a response is delivered to.
 fn behind_origin(mut reply: &[u8]) -> &[u8] {
     while let Some(origin) = Origin::parse(reply) {
         reply = origin.reply;
@@ -106,7 +106,8 @@ fn behind_origin(mut reply: &[u8]) -> &[u8] {
     reply
 }
 
-/// Keeps the JetStream systems of both servers apart, unless they are one or the account's JetStream is on the other side.
+/// Adds the deny rules that isolate the two servers' JetStream systems, unless JetStream is extended or the account
+/// uses that of the remote side.
 fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
     let live = server.live.load();
     let (account, label) = (&*terms.account.name, conn.label());
@@ -175,7 +176,7 @@ fn separated(server: &Server, conn: &Conn, terms: &Terms) -> Rules {
     rules.denying(out, apart.both.iter().copied())
 }
 
-/// Serves the connection until it closes; returns the pause before the next attempt, if longer than usual.
+/// Serves the connection until it closes. Returns the reconnect delay if it is longer than the default.
 pub(super) async fn run(
     server: Arc<Server>,
     leafs: Arc<LeafNodes>,
@@ -254,7 +255,8 @@ impl Speaker for Task {
 
 impl Task {
     fn on_pong(&mut self) {
-        // The level follows the round trip, in the mode of the last reload. `accept` keeps the other server's mode.
+        // The compression level follows the RTT, in the mode of the last reload. `accept` keeps the remote server's
+        // mode.
         let own = *self.leaf.compression.lock();
         if own != Compression::Accept {
             self.link.compression = Some(own);
@@ -266,7 +268,8 @@ impl Task {
         self.pause = log_error(&self.link.conn, text).or(self.pause);
     }
 
-    /// Reports a leaf node that violates the hub's permissions. Anything else that is refused is just dropped.
+    /// Handles a denied publish or subscription. A leaf node that violates the hub's permissions is disconnected;
+    /// anything else is only dropped.
     fn refused(
         &mut self,
         doing: &str,
@@ -325,14 +328,14 @@ impl Task {
         Ok(())
     }
 
-    /// Whether a leaf node has as many subscriptions as its server, account and token allow.
+    /// Whether a leaf node has reached the subscription limit of the server, its account or its token.
     fn has_most_subscriptions(&self) -> bool {
         let server = self.server.options.limits.max_subscriptions;
         let most = max_subscriptions(server, &self.lane.account, self.admission.as_deref());
         !self.leaf.is_spoke && most.is_some_and(|most| self.subs.len() as u64 >= most)
     }
 
-    /// Refuses a message of a leaf node that is larger than its server, account or token allows.
+    /// Rejects a leaf node's message that exceeds the payload limit of the server, its account or its token.
     fn check_size(&self, len: usize) -> Result<(), Refused> {
         // The limits do not apply to a hub's messages.
         if self.leaf.is_spoke {
@@ -358,7 +361,7 @@ impl Task {
         }
     }
 
-    /// Whether a message on `subject` answers a request that the leaf node may answer; uses that permission up.
+    /// Whether a message on `subject` is a response that `allow_responses` permits. Uses up that permission.
     fn is_response(&self, subject: &[u8]) -> bool {
         let reply = Origin::parse(subject).map_or(subject, |origin| origin.reply);
         self.link.conn.may_answer(reply)
@@ -374,9 +377,10 @@ impl Task {
         self.leaf.account.leafs.received.add_one(message.body.len());
         let mapped = self.lane.mapped(subject);
         let mut routed = routed(message, shared, Via::Leaf(&self.leaf));
-        // The answer would be an API request that the link's permissions never see.
+        // The response would be a JetStream API request that bypasses the link's permissions.
         routed.reply = routed.reply.filter(|reply| !is_api_request(behind_origin(reply)));
-        // Noting a reply subject diverts the next messages on it to this connection, which must be allowed to get them.
+        // Recording a gateway reply subject diverts later messages on it to this connection, which must be allowed to
+        // receive them.
         if routed
             .reply
             .is_some_and(|reply| reply.starts_with(PREFIX) && self.leaf.rules.sends(reply, None))
@@ -388,7 +392,7 @@ impl Task {
             Mapped::Dropped => return Ok(()),
             Mapped::To(to) => {
                 routed = routed.renamed(subject, to);
-                // The other server knows of no queue group behind the subject that it sent to.
+                // The remote server cannot know the queue groups of the mapped subject.
                 routed.groups = routed.groups.filter(|groups| groups.iter().next().is_some());
                 to
             }
@@ -420,7 +424,7 @@ impl Task {
 
 impl Drop for Task {
     fn drop(&mut self) {
-        // Runs after a panic of the task as well.
+        // Also unregisters after a panic.
         if !self.is_over {
             self.leave();
             self.link.conn.io.shutdown();

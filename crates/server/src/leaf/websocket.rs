@@ -6,10 +6,10 @@ use natterjack_proto::ws::{Dial, put_tunnel, tunnelled};
 use crate::conn::io::Io;
 use crate::conn::io::websocket::Opening;
 
-/// Longest HTTP answer accepted, bytes.
+/// Longest HTTP response accepted, in bytes.
 const ANSWER_BYTES_MAX: usize = 16 * 1024;
 
-/// Writes `request` and reads until `look` finds an answer, which `input` begins with.
+/// Writes `request`, then reads into `input` until `parse` finds a complete response at its start.
 async fn ask<T>(
     io: &Io,
     request: &[u8],
@@ -26,10 +26,10 @@ async fn ask<T>(
     Err("the answer is too long".into())
 }
 
-/// Asks the hub to upgrade to a WebSocket; returns the agreed options.
+/// Requests the WebSocket upgrade from the hub, and returns the negotiated options.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log.
 pub(super) async fn open(io: &Io, dial: &Dial) -> Result<Opening, String> {
     let (mut request, mut input) = (Vec::new(), Vec::new());
     dial.encode(&mut request);
@@ -45,10 +45,10 @@ pub(super) async fn open(io: &Io, dial: &Dial) -> Result<Opening, String> {
     })
 }
 
-/// Has `proxy`, at the other end of `io`, connect to the hub at `address`.
+/// Opens an HTTP CONNECT tunnel through `proxy`, at the other end of `io`, to the hub at `address`.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log.
 pub(super) async fn tunnel(io: &Io, proxy: &Proxy, address: &str) -> Result<(), String> {
     let password = proxy.password.as_ref().map(|password| password.expose());
     let mut request = Vec::new();

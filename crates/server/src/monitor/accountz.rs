@@ -1,4 +1,4 @@
-//! `/accountz` and `/accstatz`: accounts, what they use, and their traffic.
+//! `/accountz` and `/accstatz`: accounts, their usage, and their traffic.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use crate::account::{Account, GLOBAL_ACCOUNT, Traffic};
 use crate::server::Server;
 use crate::{clock, system};
 
-/// Services that every account imports from the system account: the subject of requests, and whether the service learns who
-/// asks.
+/// Services that every account imports from the system account: the request subject, and whether the requester's
+/// identity is shared with the service.
 const IMPORTS: [(&str, bool); 4] = [
     ("$SYS.REQ.USER.INFO", true),
     ("$SYS.REQ.ACCOUNT.PING.CONNZ", false),
@@ -24,7 +24,7 @@ const IMPORTS: [(&str, bool); 4] = [
     ("$SYS.REQ.ACCOUNT.PING.STATZ", false),
 ];
 
-/// The accounts by name, without those that a reload removed or that only other servers have.
+/// The accounts sorted by name, without those that a reload removed or that only other servers have.
 fn listed(server: &Server) -> Vec<Arc<Account>> {
     let live = server.live.load();
     let configured = live.options.accounts.iter().map(|account| account.name.as_str());
@@ -37,12 +37,12 @@ fn listed(server: &Server) -> Vec<Arc<Account>> {
     accounts
 }
 
-/// Whether clients or leaf nodes of `account` are connected here.
+/// Whether clients or leaf nodes of `account` are connected to this server.
 pub(crate) fn is_used(account: &Account) -> bool {
     account.clients.load(Relaxed) > 0 || !account.leafs.all().is_empty()
 }
 
-/// The page.
+/// Builds `/accountz`.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let mut rest = Map::new();
     if !server.options.no_system_account {
@@ -58,7 +58,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     Ok(with_id(server, rest.into()))
 }
 
-/// All about one account.
+/// The `account_detail` of one account.
 pub(crate) fn detail(server: &Server, name: &str) -> Result<Value, Refusal> {
     let Some(account) = server.accounts.get(name) else {
         return Err(bad(format!("Account {name} does not exist")));
@@ -143,7 +143,7 @@ fn put_claims(detail: &mut Map<String, Value>, tenant: &Tenant) {
     }
 }
 
-/// Keys with the time up to which their tokens are revoked.
+/// Revoked keys, each with the time up to which its JWTs are revoked.
 fn revoked(revocations: &BTreeMap<String, i64>) -> Value {
     let time = |second: i64| GoTime(second.saturating_mul(1_000_000_000)).to_string();
     revocations
@@ -152,7 +152,7 @@ fn revoked(revocations: &BTreeMap<String, i64>) -> Value {
         .collect()
 }
 
-/// An export; `tenant` is its account if that comes by token.
+/// Describes an export; `tenant` is set if the account is defined by a JWT.
 fn export(export: &Export, tenant: Option<&Tenant>) -> Value {
     let mut one = Map::new();
     one.insert("subject".into(), export.subject.clone().into());
@@ -180,7 +180,7 @@ fn export(export: &Export, tenant: Option<&Tenant>) -> Value {
     one.into()
 }
 
-/// Imports that the configuration says.
+/// The imports that `account` is configured with.
 fn imports_of(account: &Account) -> Vec<Value> {
     account.imports.look(|_, streams, services| {
         let streams = streams.iter().map(|stream| {
@@ -216,7 +216,7 @@ fn imports_of(account: &Account) -> Vec<Value> {
     })
 }
 
-/// Imports that every account has.
+/// The implicit imports from the system account.
 fn system_imports(server: &Server, account: &str) -> Vec<Value> {
     // Whether or not the account has JetStream.
     let api = server.jetstream().map(|_| ("$JS.API.>", true));
@@ -235,7 +235,7 @@ fn system_imports(server: &Server, account: &str) -> Vec<Value> {
     list.collect()
 }
 
-/// Messages and bytes that the server sent and received, over clients and other servers together.
+/// Messages and bytes that the server sent and received, summed over clients and other servers.
 pub(crate) fn server_traffic(server: &Server) -> [(u64, u64); 2] {
     let mut totals = [server.counters.sent.get(), server.counters.received.get()];
     for account in server.accounts.all() {
@@ -266,7 +266,7 @@ fn traffic(traffic: &Traffic, routes: &Traffic, leafs: &Traffic, gateways: Optio
     })
 }
 
-/// The traffic of one account, as pages and events have it.
+/// The statistics of one account, for `/accstatz` and system events.
 pub(crate) fn stat(account: &Account) -> Map<String, Value> {
     let mut stat = Map::new();
     let clients = account.clients.load(Relaxed);
@@ -287,7 +287,8 @@ pub(crate) fn stat(account: &Account) -> Map<String, Value> {
     stat
 }
 
-/// The traffic of accounts: of `wanted`, or of all; accounts without connections only when `unused`.
+/// The statistics of the `wanted` accounts, or of all if that is empty. Accounts without connections are included only
+/// with `unused`.
 pub(crate) fn stats_of(server: &Server, wanted: &[String], unused: bool) -> Value {
     let mut accounts = listed(server);
     accounts.retain(|a| wanted.is_empty() || wanted.iter().any(|w| **w == *a.name));
@@ -296,7 +297,7 @@ pub(crate) fn stats_of(server: &Server, wanted: &[String], unused: bool) -> Valu
     with_id(server, json!({"account_statz": stats}))
 }
 
-/// The page of traffic.
+/// Builds `/accstatz`.
 pub(super) fn stats(server: &Server, query: &Query) -> Result<Value, Refusal> {
     Ok(stats_of(server, &[], query.switch("unused")?))
 }

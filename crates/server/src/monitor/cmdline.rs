@@ -1,4 +1,4 @@
-//! The command line as pages show it: without secrets, in the form of nats-server.
+//! The command line for monitoring endpoints, with secrets redacted as in nats-server.
 
 use std::sync::LazyLock;
 
@@ -34,7 +34,7 @@ fn shown(args: impl Iterator<Item = String>) -> Vec<String> {
     .collect()
 }
 
-/// Addresses, one or several behind commas, without the names and passwords in them.
+/// Redacts the user names and passwords in a comma-separated list of URLs.
 fn without_login(arg: &str) -> String {
     let hidden = arg.split(',').map(|address| {
         let login = address

@@ -1,4 +1,4 @@
-//! `/connz`: connections, open and ended.
+//! `/connz`: open and closed connections.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::router::sub::{Sub, Target};
 use crate::server::Server;
 use crate::system::shown_user;
 
-/// Option of requests for an unknown number in `state`: no connection has this state.
+/// Query parameter that a system request sets for an unknown numeric `state`. It matches no connection.
 pub(crate) const NO_STATE: &str = "no-state";
-/// Option of requests that paths have not.
+/// Query parameter for the subject filter of system requests, which has no HTTP equivalent.
 pub(crate) const FILTER_SUBJECT: &str = "filter-subject";
-/// Connections of a page.
+/// Default number of connections per page.
 const LIMIT: i64 = 1024;
 
 struct Listed {
@@ -33,7 +33,7 @@ struct Listed {
     subs: Vec<Arc<Sub>>,
 }
 
-/// Parts to show of each connection.
+/// The optional fields to include for each connection.
 #[derive(Clone, Copy, Default)]
 struct Show {
     auth: bool,
@@ -69,7 +69,7 @@ fn leaf_nodes(server: &Server, query: &Query) -> Vec<Listed> {
     listed.collect()
 }
 
-/// The connections asked for, in order.
+/// The connections that match `query`, sorted.
 fn select(server: &Server, query: &Query) -> Result<Vec<Listed>, Refusal> {
     let state = &*query.text("state").unwrap_or("open").to_lowercase();
     let (open, ended) = match state {
@@ -300,7 +300,7 @@ fn entry(listed: &Listed, show: Show) -> Value {
     Value::Object(entry)
 }
 
-/// A connection to another server, which has so many subscriptions.
+/// The `/connz` entry of a connection to another server.
 pub(super) fn of_server(conn: &Arc<Conn>, subscriptions: usize) -> Value {
     let listed = Listed {
         conn: Arc::clone(conn),
@@ -310,11 +310,11 @@ pub(super) fn of_server(conn: &Arc<Conn>, subscriptions: usize) -> Value {
     entry(&listed, Show::default())
 }
 
-/// Which part of the list is wanted: how many are left out, and how many follow.
+/// Returns the `offset` and `limit` of the query.
 fn part(query: &Query) -> Result<(i64, i64), Refusal> {
     let offset = query.number("offset", 0)?.max(0);
     let limit = query.number("limit", LIMIT)?;
-    // There is one of each number.
+    // A `cid` matches at most one connection.
     let one = query.unsigned("cid")? > 0;
     let limit = if one {
         1
@@ -326,7 +326,7 @@ fn part(query: &Query) -> Result<(i64, i64), Refusal> {
     Ok((offset, limit))
 }
 
-/// The page about an account that does not exist.
+/// The empty response for an unknown account.
 pub(crate) fn of_nobody(query: &Query) -> Result<Value, Refusal> {
     let (offset, limit) = part(query)?;
     Ok(json!({
@@ -340,7 +340,7 @@ pub(crate) fn of_nobody(query: &Query) -> Result<Value, Refusal> {
     }))
 }
 
-/// The page.
+/// Builds `/connz`.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let detail = query
         .text("subs")

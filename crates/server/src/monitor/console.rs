@@ -1,5 +1,5 @@
-//! `/ui`: the console, a web page for people that shows the content of the monitoring pages. The binary has all its files, and
-//! a header forbids the browser to load anything from elsewhere.
+//! `/ui`: the web console, which displays the monitoring endpoints. Its files are embedded in the binary, and a Content
+//! Security Policy forbids loading anything else.
 
 use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -7,20 +7,19 @@ use hyper::header::{
 
 use crate::server::Server;
 
-/// Scripts and styles are the two files of the console; nothing else runs, loads or frames it.
+/// Allows only the console's own script, stylesheet and requests, and forbids framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// A file of the console.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct File {
-    /// Its type.
+    /// The MIME type.
     pub(super) kind: &'static str,
-    /// Its content.
     pub(super) text: &'static str,
 }
 
-/// The file at `path`, where the console is served.
+/// The file at `path`, if the console is enabled.
 pub(super) fn file(server: &Server, path: &str) -> Option<File> {
     let (kind, text) = match path {
         "/ui" => ("text/html; charset=utf-8", include_str!("console/console.html")),
@@ -39,7 +38,7 @@ pub(super) fn file(server: &Server, path: &str) -> Option<File> {
         .then_some(File { kind, text })
 }
 
-/// Headers that tell the browser how to treat an answer of the console.
+/// Adds the security and cache headers of console responses.
 pub(super) fn guard(headers: &mut HeaderMap) {
     for (name, value) in [
         (CONTENT_SECURITY_POLICY, POLICY),

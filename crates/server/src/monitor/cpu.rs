@@ -1,12 +1,12 @@
-//! Share of processor time that this process uses. Ticks and times are arguments.
+//! CPU usage of this process. The caller passes in clock ticks and times.
 
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// A share is of at least this long, nanoseconds: ticks are too coarse for less.
+/// Shortest sampling interval, in nanoseconds. Clock ticks are too coarse for less.
 const SPAN_NS: u64 = 1_000_000_000;
 
-/// Figures from the last time the share was worked out.
+/// The last sample, and the usage calculated from it.
 #[derive(Debug, Default)]
 struct LastFigures {
     ticks: u64,
@@ -14,13 +14,13 @@ struct LastFigures {
     tenths: u64,
 }
 
-/// The share of one processor, remembered between requests.
+/// CPU usage, cached between requests.
 #[derive(Debug, Default)]
 pub(crate) struct Cpu(Mutex<LastFigures>);
 
 impl Cpu {
-    /// Percent of one processor, to a tenth, since the last figure that is at least a second old; `ticks` were used so far, of
-    /// which a second has `per_second`.
+    /// CPU usage in percent of one core, to one decimal place, since the last sample that is at least a second old.
+    /// `ticks` is the total used so far, and `per_second` the tick rate.
     pub(crate) fn percent(&self, ticks: u64, per_second: u64, mono_ns: u64) -> Value {
         let mut seen = self.0.lock();
         let span = mono_ns.saturating_sub(seen.mono_ns);
@@ -44,8 +44,8 @@ impl Cpu {
     }
 }
 
-/// Ticks in the text of `/proc/self/stat`: user's and system's. The name of the program, which stands before them, may
-/// hold anything up to its last parenthesis.
+/// Sums the user and system ticks in `/proc/self/stat`. The program name before them may contain any character, so
+/// fields are counted from the last parenthesis.
 pub(crate) fn ticks(stat: &str) -> Option<u64> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let (user, system): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);

@@ -1,5 +1,5 @@
-//! Names under which `prometheus-nats-exporter` shows nats-server, for the dashboards and alerts that know them. The values are read
-//! from the same pages that it reads.
+//! Metrics under the names that `prometheus-nats-exporter` uses for nats-server, for existing dashboards and alerts.
+//! The values come from the same endpoints that the exporter reads.
 
 use natterjack_jsapi::{GoTime, Nanos};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::query::Query;
 use super::{Refusal, accountz, connz, facts, healthz, jsz};
 use crate::server::Server;
 
-/// Members of a page that the exporter leaves out, with all that is in them.
+/// JSON fields that the exporter skips, with everything nested in them.
 const SKIPPED: [&str; 9] = [
     "leaf",
     "trusted_operators_claim",
@@ -21,7 +21,7 @@ const SKIPPED: [&str; 9] = [
     "gateway_tls_timeout",
     "gateway_connect_retries",
 ];
-/// Texts of a page that become a label, or a number if they are a time.
+/// String fields that become a label, or a number if they are a timestamp.
 const TEXTS: [&str; 8] = [
     "server_id",
     "server_name",
@@ -33,16 +33,16 @@ const TEXTS: [&str; 8] = [
     "config_load_time",
 ];
 
-/// How a member of a page becomes a number; `None` where nothing is shown.
+/// Converts a JSON field to a metric value; `None` omits the sample.
 type Read = fn(&Value) -> Option<f64>;
 
-/// A metric: its name behind the prefix, the member of the page, and how that is read.
+/// A metric: its name after the prefix, the JSON pointer to its field, and the conversion.
 type Figure = (&'static str, &'static str, Read);
 
-/// Something that metrics are about, with its labels.
+/// A JSON object to export, with its labels.
 type Item<'a> = (Vec<(&'static str, String)>, &'a Value);
 
-/// A number or a switch; 0 where there is none.
+/// Converts a number or a boolean; a missing field is 0.
 #[expect(clippy::unnecessary_wraps, reason = "others may have nothing to show")]
 fn number(value: &Value) -> Option<f64> {
     Some(match value {
@@ -51,7 +51,7 @@ fn number(value: &Value) -> Option<f64> {
     })
 }
 
-/// The same, shown only where there is one.
+/// Converts a number; a missing field omits the sample.
 fn given(value: &Value) -> Option<f64> {
     value.as_f64()
 }
@@ -71,7 +71,7 @@ fn time_s(value: &Value) -> Option<f64> {
     time_ms(value).map(|ms| (ms / 1000.0).floor())
 }
 
-/// Seconds of a duration such as `2m3.5s`, or with years and days before it.
+/// Converts a duration such as `2m3.5s`, optionally preceded by years and days, to seconds.
 fn seconds(value: &Value) -> Option<f64> {
     let mut text = value.as_str().unwrap_or("0s");
     let mut days = 0.0;
@@ -100,7 +100,7 @@ const CONNECTIONS: &[Figure] = &[
     ("offset", "/offset", number),
     ("limit", "/limit", number),
 ];
-/// Figures of connections that are shown of all together and, where wanted, of each.
+/// Connection metrics that are exported as totals, and optionally per connection.
 const TRAFFIC: [&str; 6] = [
     "pending_bytes",
     "subscriptions",
@@ -213,7 +213,7 @@ const CONSUMER: &[Figure] = &[
     ("last_ack_seconds", "", |info| since(info, "ack_floor")),
 ];
 
-/// Seconds from when a consumer last delivered, or heard an acknowledgement, to when that was looked up.
+/// Seconds between a consumer's last delivery or ack and the timestamp of its `info`.
 fn since(info: &Value, what: &str) -> Option<f64> {
     let time = |value: &Value| Some(GoTime::parse(value.as_str()?).ok()?.0);
     let took = time(&info["ts"])? - time(&info[what]["last_active"])?;
@@ -233,7 +233,7 @@ fn list(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 impl Metrics {
-    /// Each figure of all items.
+    /// Writes each of `metrics` for all `items`.
     fn put_figures(&mut self, prefix: &str, items: &[Item<'_>], figures: &[Figure]) {
         for (name, path, read) in figures {
             let values = items.iter().filter_map(|(labels, item)| {
@@ -253,7 +253,7 @@ impl Metrics {
         }
     }
 
-    /// Every number of a page, by the names on the way to it.
+    /// Writes every number in a JSON object, named after its path.
     fn put_members(&mut self, prefix: &str, way: &str, page: &Value, id: &str) {
         for (key, value) in page.as_object().into_iter().flatten() {
             let mut way = format!("{way}_{}", key.replace('/', "_"));
@@ -284,7 +284,7 @@ impl Metrics {
     }
 }
 
-/// All that the exporter shows when every page is switched on, but for single connections, which come with `each_connection`.
+/// Writes everything the exporter reports with all collectors enabled. Per-connection metrics need `each_connection`.
 pub(super) async fn put(page: &mut Metrics, server: &Server, each_connection: bool) -> Result<(), Refusal> {
     let id = server.id.as_str();
     let none = Query::parse("");
@@ -399,7 +399,7 @@ fn put_links(page: &mut Metrics, id: &str, leafs: &Value, gateways: &Value) {
     for way in ["outbound_gateway", "inbound_gateway"] {
         let remotes = gateways[format!("{way}s")].as_object().into_iter().flatten();
         let items = remotes.flat_map(|(name, remote)| {
-            // One that this server calls stands alone.
+            // An outbound gateway is a single object, while inbound gateways are an array.
             let each = remote
                 .as_array()
                 .map_or_else(|| std::slice::from_ref(remote), Vec::as_slice);
@@ -418,7 +418,7 @@ fn put_links(page: &mut Metrics, id: &str, leafs: &Value, gateways: &Value) {
     }
 }
 
-/// Whether this server leads, as a label, and who does.
+/// Returns the leader's name, and whether that is this server, as label values.
 fn leader(server: &Server, cluster: &Value) -> (String, String) {
     let leader = text(&cluster["leader"]);
     let is_own = cluster.is_null() || leader == server.name;

@@ -16,10 +16,10 @@ use crate::gateway::link::Gateway;
 use crate::router::sub::{Sub, Target};
 use crate::server::Server;
 
-/// Subjects that a cluster may refuse before nats-server asks it for its whole interest.
+/// Number of no-interest subjects at which nats-server switches an account to interest-only mode.
 const THRESHOLD: u64 = 1000;
 
-/// Parts of the page that are asked for.
+/// The optional sections that the query requests.
 struct Show<'a> {
     accounts: bool,
     account: Option<&'a str>,
@@ -28,7 +28,7 @@ struct Show<'a> {
 }
 
 impl Show<'_> {
-    /// The accounts to tell of.
+    /// The accounts to report.
     fn accounts(&self, server: &Server) -> Vec<Arc<Account>> {
         let mut accounts = server.accounts.all();
         accounts.retain(|account| match self.account {
@@ -40,7 +40,7 @@ impl Show<'_> {
     }
 }
 
-/// The page.
+/// Builds `/gatewayz`.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let detail = query.text("subs") == Some("detail");
     let subs = !detail && query.switch("subs")?;
@@ -148,7 +148,7 @@ fn wants(account: &Account, gateway: &Arc<Gateway>, show: &Show<'_>) -> Value {
     shown.into()
 }
 
-/// The settings, as varz has them.
+/// The `gateway` section of `/varz`.
 pub(super) fn settings(server: &Server) -> Value {
     let Some(gateways) = server.gateways.get() else {
         return json!({});
@@ -190,7 +190,7 @@ pub(super) fn settings(server: &Server) -> Value {
 
 fn remotes(gateways: &Gateways) -> Value {
     let remotes = gateways.options.remotes.iter().map(|remote| {
-        // A list that is the same everywhere names this cluster too.
+        // The list may name this cluster too, so that all clusters can share one configuration.
         let urls = if remote.name == gateways.name() {
             remote.urls.clone()
         } else {

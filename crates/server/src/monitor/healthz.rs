@@ -1,4 +1,4 @@
-//! `/healthz`: whether the server serves, and which part of it does not.
+//! `/healthz`: whether the server is healthy, and if not, which component fails.
 
 use std::sync::atomic::Ordering;
 
@@ -13,7 +13,7 @@ use crate::server::Server;
 
 struct Ill {
     status: StatusCode,
-    /// The kind of thing that is ill, by nats-server's names.
+    /// The type of the failing component, as nats-server names it.
     kind: &'static str,
     text: String,
 }
@@ -26,10 +26,11 @@ fn ill(status: StatusCode, kind: &'static str, text: impl Into<String>) -> Resul
     })
 }
 
-/// Checks that the store takes messages and has lost none.
+/// Checks that the store accepts writes and has lost no messages.
 fn store(health: &Health, is_liveness: bool) -> Result<(), Ill> {
     let text = match health {
-        // Kubernetes restarts a server that fails its probes, at the start for ever. That frees no disk and mends no damage.
+        // Kubernetes restarts a server that fails its probes, endlessly if it fails at startup. That frees no disk
+        // space and repairs no damage.
         Health::Full | Health::Damaged(_) if is_liveness => return Ok(()),
         Health::Ok => return Ok(()),
         Health::Poisoned(why) => format!("JetStream accepts no more writes: {why}"),
@@ -39,7 +40,8 @@ fn store(health: &Health, is_liveness: bool) -> Result<(), Ill> {
     ill(StatusCode::SERVICE_UNAVAILABLE, "JETSTREAM", text)
 }
 
-/// Checks that the server follows the cluster's list of streams, and that its replicas have their data (monitor.go `healthz`).
+/// Checks that the server is current with the meta leader, and that its replicas have their data (monitor.go
+/// `healthz`).
 fn cluster(jetstream: &JetStream, only_list: bool) -> Result<(), Ill> {
     if !jetstream.is_clustered() {
         return Ok(());
@@ -80,7 +82,7 @@ fn only_replicas(jetstream: &JetStream) -> Result<(), Ill> {
     ill(StatusCode::SERVICE_UNAVAILABLE, "STREAM", text)
 }
 
-/// Whether this server follows the stream in the query, and its replica has the consumer in the query.
+/// Whether this server is a follower of the stream in the query, and its replica has the consumer in the query.
 async fn replica_has_consumer(server: &Server, query: &Query) -> bool {
     let followed = || {
         let account = server.jetstream()?.account(query.text("account")?)?;
@@ -95,7 +97,8 @@ async fn replica_has_consumer(server: &Server, query: &Query) -> bool {
     seen.iter().any(|seen| seen.info.name == name)
 }
 
-/// Finds the first ill part; `has_consumer` says that the consumer in the query is known to be here.
+/// Returns the first failing check. `has_consumer` says that the consumer in the query is known to exist on this
+/// server.
 fn look(server: &Server, query: &Query, is_probe: bool, has_consumer: bool) -> Result<(), Ill> {
     let on = |name: &str| query.switch(name).unwrap_or(false);
     let (account, stream, consumer) = (
@@ -140,7 +143,7 @@ fn look(server: &Server, query: &Query, is_probe: bool, has_consumer: bool) -> R
         return Ok(());
     }
     cluster(&jetstream, on("js-meta-only"))?;
-    // As with damage in the store, a restart by Kubernetes would bring no message back.
+    // As with damage in the store, a restart by Kubernetes would not bring lost messages back.
     if !is_probe && !on("js-meta-only") {
         only_replicas(&jetstream)?;
     }
@@ -167,7 +170,7 @@ fn look(server: &Server, query: &Query, is_probe: bool, has_consumer: bool) -> R
     }
 }
 
-/// An entry of `errors`, with the names in the query down to the ill thing itself.
+/// An entry of `errors`, with the account, stream and consumer of the query down to the one that failed.
 fn details(query: &Query, ill: &Ill) -> Value {
     let mut entry = Map::new();
     entry.insert("type".into(), ill.kind.into());
@@ -184,10 +187,10 @@ fn details(query: &Query, ill: &Ill) -> Value {
     entry.into()
 }
 
-/// Refuses values that are no switches.
+/// Validates the boolean query parameters.
 ///
 /// # Errors
-/// The first of them.
+/// The first invalid value.
 pub(super) fn check_query(query: &Query) -> Result<(), Refusal> {
     for name in [
         "js-enabled",
@@ -201,12 +204,12 @@ pub(super) fn check_query(query: &Query) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Health of the server: the status of the answer and its body. `is_probe`: whether Kubernetes asks.
+/// Returns the HTTP status and body of a health check. `is_probe` is set for a Kubernetes probe.
 pub(crate) fn check(server: &Server, query: &Query, is_probe: bool) -> (StatusCode, Value) {
     report(query, look(server, query, is_probe, false))
 }
 
-/// The same for a query that may name a consumer. A follower has to ask its stream's task about that.
+/// Like [`check`], for a query that may name a consumer, which a follower must look up in its stream's task.
 pub(crate) async fn check_named(server: &Server, query: &Query, is_probe: bool) -> (StatusCode, Value) {
     let has_consumer = replica_has_consumer(server, query).await;
     report(query, look(server, query, is_probe, has_consumer))

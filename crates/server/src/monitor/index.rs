@@ -1,4 +1,4 @@
-//! The page that lists the others.
+//! `/`: the HTML index of the monitoring endpoints.
 
 const PAGES: [(&str, &str); 14] = [
     ("varz", "General"),
@@ -17,7 +17,7 @@ const PAGES: [(&str, &str); 14] = [
     ("debug/vars", "Expvar"),
 ];
 
-/// The page; the console comes first where it is served.
+/// Builds the index. The console is listed first if it is enabled.
 pub(super) fn page(has_console: bool) -> String {
     let console = has_console.then_some(&("ui", "Console"));
     let links: String = console

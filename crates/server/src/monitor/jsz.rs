@@ -14,10 +14,10 @@ use crate::jetstream::stream::Stream;
 use crate::jetstream::{JsAccount, MetaGroup, members_of};
 use crate::server::Server;
 
-/// Refusal of a page that only the leader of the list of streams shows.
+/// Error for a `leader-only` request to a server that is not the meta leader.
 const NOT_LEADER: &str = "filtered response: not leader";
 
-/// Parts to show.
+/// The optional sections that the query requests.
 #[derive(Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "each is an option of the page")]
 struct Show {
@@ -29,15 +29,15 @@ struct Show {
     led: bool,
 }
 
-/// A stream in the list of a cluster's streams.
+/// A clustered stream: the meta group that assigned it, and its raft group.
 #[derive(Clone, Copy)]
 struct Listed<'a> {
     list: &'a MetaGroup,
-    /// Number of its group.
+    /// Number of the stream's raft group.
     group: u64,
 }
 
-/// Adds the consumers of `stream`, which is `listed` in a cluster.
+/// Adds the consumers of `stream`; `clustered` is set in a cluster.
 async fn consumers(stream: &Stream, listed: Option<Listed<'_>>, show: Show, detail: &mut Value) {
     let (mut shown, mut raft_groups) = (Vec::new(), Vec::new());
     for (mut seen, since) in stream.seen_consumers_since().await {
@@ -121,14 +121,14 @@ async fn usage(server: &Server, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo>
     }
 }
 
-/// One account.
+/// The details of one account.
 async fn account(server: &Server, account: &JsAccount, info: AccountInfo, show: Show) -> Value {
     let mut detail = json!({
         "name": account.account.tag(),
         "id": &*account.account.name,
         "memory": info.memory,
         "storage": info.storage,
-        // Reserved for the account; nats-server shows unlimited as -1 without its sign.
+        // nats-server reports an unlimited reservation as -1 cast to unsigned.
         "reserved_memory": info.limits.max_memory.cast_unsigned(),
         "reserved_storage": info.limits.max_storage.cast_unsigned(),
         "accounts": 0,
@@ -150,7 +150,7 @@ async fn account(server: &Server, account: &JsAccount, info: AccountInfo, show: 
     detail
 }
 
-/// The part of the page about the account `name`.
+/// The `/jsz` details of the account `name`.
 pub(crate) async fn of_account(server: &Server, name: &str, query: &Query) -> Result<Value, Refusal> {
     if server.jetstream().is_none() {
         return Err(bad("jetstream not enabled".to_owned()));
@@ -165,7 +165,7 @@ pub(crate) async fn of_account(server: &Server, name: &str, query: &Query) -> Re
     }
 }
 
-/// Changes of the list of streams since it was saved, and the last save.
+/// The last snapshot of the meta state, and the changes since.
 fn snapshot(group: &MetaGroup) -> Value {
     let saving = group.saving();
     let mut snapshot = json!({
@@ -187,7 +187,7 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
     let members = status.members.all();
     let mut cluster = Map::new();
     cluster.insert("name".into(), group.cluster().into());
-    // One without a quorum decides nothing.
+    // A leader without a quorum is not reported.
     let decides = group.is_current() || group.peers.is_rescuing();
     if let Some(leader) = status.leader.filter(|_| decides) {
         let name = peers
@@ -217,7 +217,7 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
     let accounts = jetstream.accounts();
     let pending: usize = accounts.iter().map(|account| account.requests_waiting()).sum();
     let infos: usize = accounts.iter().map(|account| account.infos_waiting()).sum();
-    // More may have come between the two counts.
+    // More requests may have arrived between the two counts.
     let infos = infos.min(pending);
     let rest = json!({
         "pending": pending, "pending_requests": pending - infos, "pending_infos": infos,
@@ -227,7 +227,7 @@ pub(crate) fn meta_cluster(server: &Server) -> Option<Value> {
     Some(cluster.into())
 }
 
-/// The page of a server without JetStream.
+/// The response of a server without JetStream.
 fn off(server: &Server) -> Value {
     let mut page = Map::new();
     let stats = json!({
@@ -243,7 +243,7 @@ fn off(server: &Server) -> Value {
     page.into()
 }
 
-/// Whether the page is for the leader of the list of streams only, and this server is another one.
+/// Whether the request is `leader-only`, and this server is not the meta leader.
 pub(crate) fn is_for_leader(server: &Server, query: &Query) -> Result<bool, Refusal> {
     let leads = server
         .jetstream()
@@ -251,7 +251,7 @@ pub(crate) fn is_for_leader(server: &Server, query: &Query) -> Result<bool, Refu
     Ok(query.switch("leader-only")? && !leads)
 }
 
-/// The page.
+/// Builds `/jsz`.
 pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let show = Show {
         streams: query.switch("streams")? || query.switch("consumers")?,
@@ -281,7 +281,7 @@ pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusa
         messages += state.messages;
         bytes += state.bytes;
         if stream.serves() {
-            // A consumer counts where its stream is led, even if another server serves it.
+            // A consumer is counted on its stream's leader, even if another server serves it.
             led_streams += 1;
             led_consumers += state.consumer_count;
         }

@@ -16,7 +16,7 @@ use crate::leaf::link::Leaf;
 use crate::router::sub::Target;
 use crate::server::Server;
 
-/// The page.
+/// Builds `/leafz`.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let with_subs = query.switch("subs")?;
     let wanted = query.text("acc");
@@ -32,7 +32,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     ))
 }
 
-/// Subjects that the other server listens to over `leaf`.
+/// Subjects that the remote server subscribes to over `leaf`.
 fn interest(leaf: &Arc<Leaf>) -> Vec<String> {
     let mut subjects = Vec::new();
     leaf.account.sublist.read().all(&mut |sub| {
@@ -111,7 +111,7 @@ fn remote(remote: &Remote) -> Value {
     shown.into()
 }
 
-/// The settings, as varz has them.
+/// The `leaf` section of `/varz`.
 pub(super) fn settings(server: &Server) -> Value {
     let mut shown = Map::new();
     let Some(leafs) = server.leafnodes.get() else {

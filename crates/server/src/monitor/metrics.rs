@@ -1,5 +1,5 @@
-//! `/metrics`: figures as Prometheus reads them (text format 0.0.4). nats-server has no such page; what is in `/varz` and `/jsz` as
-//! well has the same value there. Behind the server's own names come those of the exporter for nats-server.
+//! `/metrics`: Prometheus metrics in text format 0.0.4. nats-server has no such endpoint. Values that are also in
+//! `/varz` or `/jsz` match them. The server's own metrics are followed by those of the exporter for nats-server.
 
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use crate::jetstream::JetStream;
 use crate::jetstream::timings::{self, Timings};
 use crate::server::Server;
 
-/// Content type of the page.
+/// Content type of the response.
 pub(super) const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page being written.
+/// The response text under construction.
 #[derive(Default)]
 pub(super) struct Metrics(String);
 
 impl Metrics {
-    /// Begins a metric; `_total` at the end of a name says that it only grows.
+    /// Writes the HELP and TYPE lines of a metric. A name that ends in `_total` is a counter, any other a gauge.
     fn begin(&mut self, name: &str, what: &str) {
         let kind = if name.ends_with("_total") {
             "counter"
         } else {
             "gauge"
         };
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _fits = write!(
             self.0,
             "# HELP natterjack_{name} {what}\n# TYPE natterjack_{name} {kind}\n"
@@ -42,7 +42,7 @@ impl Metrics {
         self.line(&format!("natterjack_{name}"), labels, value);
     }
 
-    /// A value under a whole name.
+    /// Writes a sample under `name`, without adding a prefix.
     pub(super) fn line(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let labels: Vec<String> = labels
             .iter()
@@ -61,7 +61,7 @@ impl Metrics {
         self.value(name, &[], value);
     }
 
-    /// Begins a metric with a whole name, as of another program.
+    /// Writes the HELP and TYPE lines of an exporter metric, without adding a prefix.
     pub(super) fn begin_other(&mut self, name: &str, kind: &str) {
         let what = name.split_once('_').map_or(name, |(_, rest)| rest);
         let _fits = write!(self.0, "# HELP {name} {what}\n# TYPE {name} {kind}\n");
@@ -74,7 +74,7 @@ impl Metrics {
         );
     }
 
-    /// How often something took how long: so many up to each bound, and the last beyond all.
+    /// Writes a histogram. `counts` has one bucket for each of `bounds`, and a last one for `+Inf`.
     fn histogram(
         &mut self,
         name: &str,
@@ -96,14 +96,14 @@ impl Metrics {
     }
 }
 
-/// A label's value: backslashes, quotes and ends of lines are escaped.
+/// Escapes backslashes, quotes and newlines in a label value.
 fn escape(text: &str) -> String {
     text.replace('\\', "\\\\")
         .replace('"', "\\\"")
         .replace('\n', "\\n")
 }
 
-/// The page. `names=own` leaves out what the exporter for nats-server would say.
+/// Builds `/metrics`. `names=own` omits the metrics of the exporter for nats-server.
 pub(super) async fn page(server: &Server, query: &Query) -> Result<String, Refusal> {
     let mut page = Metrics::default();
     put_process(&mut page, server);
@@ -120,7 +120,7 @@ pub(super) async fn page(server: &Server, query: &Query) -> Result<String, Refus
     Ok(page.0)
 }
 
-/// How long messages take, by the number of replicas. Numbers that no stream has are left out, but for a single one.
+/// Writes the latency histograms by number of replicas. Empty histograms are omitted, except that for one replica.
 fn put_timings(page: &mut Metrics, timings: &Timings) {
     for (name, what, histograms) in [
         (
@@ -291,7 +291,7 @@ fn put_journal(page: &mut Metrics, journal: &JournalStats) {
     );
 }
 
-/// A figure of every stream.
+/// A per-stream metric: name, help text and getter.
 type Figure = (
     &'static str,
     &'static str,
@@ -353,7 +353,7 @@ fn put_streams(page: &mut Metrics, jetstream: &JetStream) {
     }
 }
 
-/// A figure of every consumer.
+/// A per-consumer metric: name, help text and getter.
 type ConsumerFigure = (&'static str, &'static str, fn(&ConsumerInfo) -> u64);
 
 const CONSUMER_FIGURES: [ConsumerFigure; 3] = [

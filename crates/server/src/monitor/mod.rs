@@ -1,4 +1,4 @@
-//! Monitoring over HTTP: the state of the server, as JSON in nats-server's form, and for Prometheus.
+//! HTTP monitoring: the server's state as JSON in nats-server's format, and as Prometheus metrics.
 
 pub(crate) mod accountz;
 mod cmdline;
@@ -47,10 +47,10 @@ use crate::server::Server;
 use peek::Visitor;
 use query::Query;
 
-/// How long a connection may take to ask for its first page, as in nats-server.
+/// How long a connection may take to send its first request, as in nats-server.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// The pages in `http_req_stats` of `/varz`.
+/// The endpoints counted in `http_req_stats` of `/varz`.
 const COUNTED: [&str; 13] = [
     "/",
     "/varz",
@@ -67,21 +67,21 @@ const COUNTED: [&str; 13] = [
     "/debug/vars",
 ];
 
-/// A page by its form.
+/// A response, by format.
 enum Page {
-    /// JSON, laid out for people.
+    /// Pretty-printed JSON.
     Json(Value),
     /// JSON on one line, with a status.
     Compact(StatusCode, Value),
-    /// A web page.
+    /// HTML.
     Html(String),
-    /// A text, with a status.
+    /// Plain text, with a status.
     Text(StatusCode, String),
-    /// Figures for Prometheus.
+    /// Prometheus metrics.
     Metrics(String),
     /// A file of the console.
     Console(console::File),
-    /// JSON for the console alone, with a status.
+    /// JSON for the console only, without CORS, with a status.
     Private(StatusCode, Value),
     /// A redirect to this relative URL.
     Moved(&'static str),
@@ -90,7 +90,7 @@ enum Page {
 /// Opens the monitoring port, if one is configured.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let (http, live) = (server.options.http_port, server.live.load_full());
     let https = live.tls.encryption.https_port;
@@ -128,7 +128,7 @@ pub(crate) fn host(server: &Server) -> &str {
 
 async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool) {
     loop {
-        // Monitoring is served with descriptors that clients cannot have: it tells why they are refused.
+        // Monitoring may use the reserved file descriptors, so that it can show why clients are refused.
         let Incoming { stream, address, .. } = listener.next().await;
         let server = Arc::clone(&server);
         let visitor = Visitor {
@@ -143,7 +143,7 @@ async fn accept(server: Arc<Server>, mut listener: Listener, is_encrypted: bool)
     }
 }
 
-/// Serves a connection after a handshake with the certificate that clients see.
+/// Serves an HTTPS connection, with the certificate of the client port.
 async fn serve_encrypted(server: Arc<Server>, stream: TcpStream, visitor: Visitor) {
     let live = server.live.load_full();
     let Some(endpoint) = live.endpoint() else { return };
@@ -153,7 +153,7 @@ async fn serve_encrypted(server: Arc<Server>, stream: TcpStream, visitor: Visito
     }
 }
 
-/// Answers the requests of one connection; closes it if none comes in time.
+/// Serves the requests of one connection, and closes it if the first does not arrive in time.
 async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin, visitor: Visitor) {
     let asked = Notify::new();
     let service = service_fn(|request| {
@@ -188,7 +188,7 @@ async fn serve(server: Arc<Server>, stream: impl AsyncRead + AsyncWrite + Unpin,
     }
 }
 
-/// The requested path, without the prefix of all pages. A path outside the prefix names no page.
+/// The request path without `http_base_path`. A path outside that prefix matches no endpoint.
 fn path<'a, B>(server: &Server, request: &'a Request<B>) -> &'a str {
     let base = server.options.http_base_path.trim_matches('/');
     let path = request.uri().path();
@@ -243,13 +243,13 @@ fn not_found() -> Page {
     Page::Text(StatusCode::NOT_FOUND, "404 page not found\n".into())
 }
 
-/// Whether the request is a probe of Kubernetes.
+/// Whether the request is a Kubernetes probe.
 fn is_probe(request: &Request<hyper::body::Incoming>) -> bool {
     let agent = request.headers().get(USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"kube-probe/"))
 }
 
-/// The pages that are made of facts at hand, by path.
+/// Builds the JSON endpoints that need no `await`, by path.
 pub(crate) fn facts(server: &Server, path: &str, query: &Query) -> Option<Result<Value, Refusal>> {
     Some(match path {
         "/varz" => Ok(varz::page(server)),
@@ -264,21 +264,21 @@ pub(crate) fn facts(server: &Server, path: &str, query: &Query) -> Option<Result
     })
 }
 
-/// Adds the members of `rest`, which is an object, behind those of `page`.
+/// Appends the fields of the JSON object `rest` to `page`.
 pub(crate) fn extend(page: &mut Map<String, Value>, rest: Value) {
     if let Value::Object(rest) = rest {
         page.extend(rest);
     }
 }
 
-/// A refusal: status and text.
+/// An HTTP status and an error message.
 pub(crate) type Refusal = (StatusCode, String);
 
 fn bad(text: String) -> Refusal {
     (StatusCode::BAD_REQUEST, text)
 }
 
-/// Server id and time before `rest`.
+/// Prepends `server_id` and `now` to the JSON object `rest`.
 fn with_id(server: &Server, rest: Value) -> Value {
     let mut all = Map::new();
     all.insert("server_id".into(), server.id.clone().into());
@@ -287,7 +287,7 @@ fn with_id(server: &Server, rest: Value) -> Value {
     Value::Object(all)
 }
 
-/// As Go writes JSON: signs that mean something in HTML are escaped.
+/// Escapes `<`, `>` and `&` in JSON, as Go does.
 pub(crate) fn escape(text: &str) -> String {
     text.replace('<', "\\u003c")
         .replace('>', "\\u003e")

@@ -1,5 +1,5 @@
-//! `POST /ui/messages`: messages of a stream for somebody at the console who logs in. The server opens a connection to itself and
-//! speaks as that user, so that every rule for clients counts: who may log in from where, and which requests are allowed.
+//! `POST /ui/messages`: shows a stream's messages to a console user who logs in. The server opens a client connection
+//! to itself as that user, so that all client rules apply: who may log in from where, and which requests are allowed.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -25,32 +25,32 @@ use crate::server::Server;
 
 /// Longest request, bytes.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Messages of an answer.
+/// Most messages per response.
 const MESSAGES_MAX: u64 = 20;
-/// Characters of a message's base64 that are shown; a multiple of four, which stand for three bytes.
+/// Most base64 characters shown per message. A multiple of four, so that the truncated text still decodes.
 const SHOWN_MAX: usize = 4 * 2048;
-/// How long everything may take.
+/// Timeout of the whole request.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Prefix of the subjects for answers.
+/// Prefix of the reply subjects.
 const INBOX: &str = "_INBOX.console";
 
-/// Somebody at the console.
+/// The HTTP client of a console request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Visitor {
-    /// The address of the browser, or of the proxy before it.
+    /// The address of the browser, or of a proxy in front of it.
     pub(super) address: SocketAddr,
-    /// Whether the connection from there is encrypted.
+    /// Whether the connection uses HTTPS.
     pub(super) is_encrypted: bool,
 }
 
-/// A refusal: status and text.
+/// An HTTP status and an error message.
 type Refused = (StatusCode, String);
 
 fn refused<T>(status: StatusCode, text: impl Into<String>) -> Result<T, Refused> {
     Err((status, text.into()))
 }
 
-/// Reason why the console takes no logins, if so.
+/// Why the console accepts no logins, or `None` if it does.
 fn closed(server: &Server, visitor: Visitor) -> Option<&'static str> {
     let live = server.live.load();
     if !live.presentation.console || !live.presentation.console_messages {
@@ -70,7 +70,7 @@ fn closed(server: &Server, visitor: Visitor) -> Option<&'static str> {
     None
 }
 
-/// Tells the page whether it can ask for messages, and else the reason.
+/// Reports whether the console can show messages, and if not, why.
 pub(super) fn availability(server: &Server, visitor: Visitor) -> (StatusCode, Value) {
     let why = closed(server, visitor);
     (
@@ -103,7 +103,7 @@ async fn look(
     if let Some(why) = closed(server, visitor) {
         return refused(StatusCode::FORBIDDEN, why);
     }
-    // Pages of other hosts cannot send this type without asking first, and are not answered then.
+    // A cross-origin page cannot send this content type without a CORS preflight, which is not granted.
     let kind = request.headers().get(CONTENT_TYPE);
     if kind.is_none_or(|kind| kind.as_bytes() != b"application/json") {
         return refused(StatusCode::UNSUPPORTED_MEDIA_TYPE, "The request must be JSON.");
@@ -176,14 +176,14 @@ fn broken(error: impl std::fmt::Display) -> Refused {
 }
 
 impl Client {
-    /// Opens a connection that counts as one from `address`.
+    /// Opens an in-process connection that is treated as coming from `address`.
     fn open(server: &Arc<Server>, address: SocketAddr) -> Result<Self, Refused> {
         let open = || {
             let (near, far) = Pair::pair()?;
             near.set_nonblocking(true)?;
             far.set_nonblocking(true)?;
             let is_surplus = near.as_raw_fd().max(far.as_raw_fd()) >= first_reserved();
-            // Clients are served from sockets of this type, whatever is behind them.
+            // Client connections need a `TcpStream`, which can wrap a Unix socket too.
             let far = TcpStream::from_std(OwnedFd::from(far).into())?;
             Ok((UnixStream::from_std(near)?, far, is_surplus))
         };
@@ -209,7 +209,7 @@ impl Client {
         self.stream.write_all(text.as_bytes()).await.map_err(broken)
     }
 
-    /// The next line that is not about the connection itself.
+    /// Reads the next line other than PING and INFO. An `-ERR` becomes an error.
     async fn line(&mut self) -> Result<String, Refused> {
         loop {
             let mut line = String::new();
@@ -243,7 +243,7 @@ impl Client {
         Ok(())
     }
 
-    /// The first message that a request to STREAM.MSG.GET finds, shortened for the page.
+    /// Sends a STREAM.MSG.GET request, and returns the message with its data truncated for display.
     async fn ask(&mut self, stream: &str, body: &str) -> Result<Option<Value>, Refused> {
         let (inbox, len) = (format!("{INBOX}.{}", self.conn.id), body.len());
         self.say(&format!(

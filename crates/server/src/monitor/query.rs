@@ -1,11 +1,11 @@
-//! Options behind the question mark of a path, with Go's texts about wrong ones.
+//! Parses URL query parameters, with nats-server's error texts for invalid values.
 
 use std::num::{IntErrorKind, ParseIntError};
 use std::str::FromStr;
 
 use super::{Refusal, bad};
 
-/// Options by name; the first of a name counts.
+/// Query parameters. The first occurrence of a name wins.
 #[derive(Debug, Default)]
 pub(crate) struct Query(Vec<(String, String)>);
 
@@ -42,31 +42,31 @@ impl Query {
         )
     }
 
-    /// The same from names and values.
+    /// Builds a query from names and values.
     pub(crate) const fn of(options: Vec<(String, String)>) -> Self {
         Self(options)
     }
 
-    /// Adds an option behind the others.
+    /// Appends a parameter.
     pub(crate) fn add(&mut self, name: &str, value: &str) {
         self.0.push((name.to_owned(), value.to_owned()));
     }
 
-    /// A text that is not empty.
+    /// The value of `name`, unless it is missing or empty.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let (_, value) = self.0.iter().find(|(k, _)| k == name)?;
         Some(value.as_str()).filter(|v| !v.is_empty())
     }
 
-    /// A number, or `default`.
+    /// The integer parameter `name`, or `default`.
     ///
     /// # Errors
-    /// When it is none.
+    /// The value is not an integer.
     pub(crate) fn number(&self, name: &str, default: i64) -> Result<i64, Refusal> {
         self.integer(name, default, "int", "Atoi")
     }
 
-    /// A number without a sign, or 0.
+    /// The unsigned integer parameter `name`, or 0.
     pub(crate) fn unsigned(&self, name: &str) -> Result<u64, Refusal> {
         self.integer(name, 0, "uint64", "ParseUint")
     }
@@ -93,10 +93,10 @@ impl Query {
         })
     }
 
-    /// A switch, off when absent.
+    /// The boolean parameter `name`, `false` if absent.
     ///
     /// # Errors
-    /// When it is none.
+    /// The value is not a boolean.
     pub(crate) fn switch(&self, name: &str) -> Result<bool, Refusal> {
         match self.text(name) {
             None => Ok(false),

@@ -1,4 +1,4 @@
-//! `/ipqueuesz`: queues between the parts of the server. They are named as in nats-server; those that exist only there are not
+//! `/ipqueuesz`: the server's internal queues, named as in nats-server. Queues that exist only in nats-server are not
 //! listed.
 
 use serde_json::{Map, Value, json};
@@ -7,7 +7,7 @@ use super::Refusal;
 use super::query::Query;
 use crate::server::Server;
 
-/// The page: queues in which something waits, or with `all` each, or with `queues` those whose name has that in it.
+/// Builds `/ipqueuesz`. Lists non-empty queues, or every queue with `all`; `queues` filters by a substring of the name.
 pub(crate) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let (all, wanted) = (query.switch("all")?, query.text("queues"));
     let mut page = Map::new();

@@ -1,4 +1,4 @@
-//! `/raftz`: the replicated groups with a member on this server, as their members know them.
+//! `/raftz`: the raft groups with a member on this server, as those members see them.
 
 use hyper::StatusCode;
 use natterjack_jsapi::{GoTime, Nanos};
@@ -12,24 +12,24 @@ use crate::jetstream::{MetaGroup, consumer_group_name};
 use crate::peers::Peer;
 use crate::server::Server;
 
-/// The list of streams, as groups go by name.
+/// Name of the meta group.
 const META_NAME: &str = "_meta_";
 
 fn index(at: Option<LogIndex>) -> u64 {
     at.map_or(0, |at| at.0)
 }
 
-/// Adds the progress of the driver of `member` to the `page` of its group.
+/// Adds the applied index of `member` to the `page` of its group.
 fn add_applied(page: &mut Value, status: &Status, member: &Member) {
     let committed = index(status.committed);
-    // The driver may have gone on since the status was taken.
+    // The driver may have applied more entries since the status was taken.
     let applied = index(member.mark().at.map(|at| at.index)).min(committed);
     page["applied"] = applied.into();
     page["ipq_apply_len"] = (committed - applied).into();
 }
 
-/// All about one group. Sizes of logs in bytes are not known by group: one journal has them all. A failure gets no
-/// `wal_error`, since Go programs with nats-server's types cannot decode a page that has one.
+/// Describes one raft group. Log sizes in bytes are not known per group, since all groups share one journal. A failure
+/// gets no `wal_error`, since Go programs that use nats-server's types cannot decode a response that has one.
 fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], system: &str) -> Value {
     let members = status.members.all();
     let voters = status
@@ -55,13 +55,13 @@ fn group(me: ServerId, status: &Status, since: Option<GoTime>, peers: &[Peer], s
         page["observer"] = true.into();
     }
     if status.lacks.is_some() {
-        // A member applies nothing until it has the copy.
+        // A member applies nothing until it has installed the snapshot.
         page["paused"] = true.into();
         page["catching_up"] = true.into();
     }
     if let Some(leader) = status.leader {
         page["leader"] = server_key(leader).into();
-        // A member stores the vote of the leader that it follows as its own.
+        // A follower stores its leader's vote as its own.
         page["voted_for"] = server_key(leader).into();
     }
     if let Some(since) = since {
@@ -117,7 +117,7 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
     let of_account = held.filter_map(|(number, replica)| {
         let assigned = meta.read(|registry| registry.group(number).cloned())?;
         let status = Status {
-            // The member is stopped during a copy, so only the stream knows of that.
+            // The member is stopped during a snapshot transfer, so only the stream knows of the transfer.
             lacks: replica.stream.lack(),
             ..replica.stream.replicas()
         };
@@ -134,7 +134,7 @@ fn groups(meta: &MetaGroup, account: &str, system: &str) -> Map<String, Value> {
     of_account.chain(consumer_groups(meta, account, system)).collect()
 }
 
-/// The groups that consumers of `account` have of their own.
+/// The raft groups of those consumers of `account` that have their own.
 fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String, Value)> {
     let (me, peers) = (meta.peers.me(), meta.peers.all());
     let is_wanted =
@@ -159,7 +159,7 @@ fn consumer_groups(meta: &MetaGroup, account: &str, system: &str) -> Vec<(String
     pages
 }
 
-/// The page: the groups of the account `acc`, by default the system's, or the one named by `group`.
+/// Builds `/raftz`: the groups of the account `acc`, by default the system account. `group` selects one by name.
 pub(crate) fn page(server: &Server, query: &Query) -> (StatusCode, Value) {
     let account = query.text("acc").filter(|account| !account.is_empty());
     let system = server.system_account();

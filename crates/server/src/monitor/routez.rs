@@ -18,7 +18,7 @@ use crate::router::sub::{Sub, Target};
 use crate::server::Server;
 use crate::server_link::announced;
 
-/// The page.
+/// Builds `/routez`.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let now = clock::wall();
     let cluster = server.cluster.get();
@@ -66,7 +66,7 @@ fn add_permissions(to: &mut Value, import: Option<SubjectPermission>, export: Op
     }
 }
 
-/// A subscription of another server with its details. Its `sid` is nats-server's key for it.
+/// The details of a remote subscription. Its `sid` is the key that nats-server uses for it.
 fn detailed(account: &str, sub: &Sub, route: &Route) -> Value {
     let mut entry = subsz::entry(None, sub, route.conn.id);
     let line = crate::route::interest::line(sub);
@@ -74,7 +74,7 @@ fn detailed(account: &str, sub: &Sub, route: &Route) -> Value {
     entry
 }
 
-/// The other server's interest over `route`: subjects, or with `detail` whole subscriptions.
+/// The remote server's interest over `route`: subjects, or full subscriptions with `detail`.
 fn interest(server: &Server, route: &Arc<Route>, detail: bool) -> Vec<Value> {
     let mut subjects = Vec::new();
     for account in server.accounts.all() {
@@ -127,7 +127,7 @@ fn line(route: &Route, now: GoTime, key: &str, subjects: Option<Vec<Value>>) -> 
     line
 }
 
-/// The settings of the cluster, as `/varz` shows them.
+/// The `cluster` section of `/varz`.
 pub(super) fn settings(server: &Server) -> Value {
     let Some(cluster) = server.cluster.get() else {
         return json!({});

@@ -1,5 +1,5 @@
-//! `/slowz`: slow clients and stalled consumers, since when, how much waits for them, and what to do. nats-server has no such
-//! page.
+//! `/slowz`: slow clients and stalled consumers, with the duration, the backlog and advice for each. nats-server has no
+//! such endpoint.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,21 +15,21 @@ use crate::conn::{CloseReason, Conn, Kind};
 use crate::jetstream::stream::Waiting;
 use crate::server::Server;
 
-/// Entries of each list.
+/// Default number of entries per list.
 const LIMIT: i64 = 1024;
 /// Time that a client's backlog must have waited for the client to count as slow.
 const CLIENT_MIN: Duration = Duration::from_secs(1);
 /// Time that a consumer's next message must have waited for the consumer to count as stalled, nanoseconds.
 const STALLED_NS: i64 = 1_000_000_000;
-/// The same for a consumer that keeps delivering.
+/// Like [`STALLED_NS`], for a consumer that is still delivering.
 const BEHIND_NS: i64 = 10_000_000_000;
 
-/// A duration in whole seconds, as people read it.
+/// Formats a duration, truncated to whole seconds.
 fn seconds(ns: i64) -> String {
     Nanos(ns.max(0) / 1_000_000_000 * 1_000_000_000).to_string()
 }
 
-/// The connection, as in `/connz`.
+/// Identifies a connection with the fields of `/connz`.
 fn connection(conn: &Conn) -> Map<String, Value> {
     let kind = match conn.kind() {
         Kind::Client | Kind::Mqtt => "Client",
@@ -81,7 +81,7 @@ fn client(conn: &Conn, since: Instant, server: &Server) -> Value {
     entry.into()
 }
 
-/// A client that was closed for being slow.
+/// Describes a client that was closed as a slow consumer.
 fn closed(conn: &Conn, reason: CloseReason, stopped: GoTime) -> Value {
     let advice = if reason == CloseReason::SlowConsumerPendingBytes {
         "have it take messages faster, spread them over a queue group, or raise max_pending"
@@ -94,13 +94,13 @@ fn closed(conn: &Conn, reason: CloseReason, stopped: GoTime) -> Value {
     entry.into()
 }
 
-/// A consumer whose next message waits; `None` while that is no longer than usual.
+/// Describes a consumer whose next message is waiting; `None` if it has not waited long enough to be reported.
 fn consumer(account: &str, waiting: &Waiting, now: GoTime) -> Option<Value> {
     let info = &waiting.info;
     let age = now.0.saturating_sub(waiting.next_ns);
     let is_stalled = !waiting.reasons.is_empty();
     let active = info.delivered.last_active.unwrap_or(info.created);
-    // Old messages wait for a stalled consumer from when it last delivered, or was made.
+    // For a stalled consumer, older messages count from its last delivery, or from its creation.
     let since = if is_stalled {
         waiting.next_ns.max(active.0)
     } else {
@@ -149,7 +149,7 @@ fn connections(server: &Server) -> Vec<Arc<Conn>> {
     all
 }
 
-/// The page.
+/// Builds `/slowz`.
 pub(crate) async fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let limit = query.number("limit", LIMIT)?;
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);

@@ -1,4 +1,4 @@
-//! `/subsz`: the routing tables.
+//! `/subsz`: subscriptions and sublist statistics.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,10 +11,10 @@ use crate::account::Account;
 use crate::router::sub::Sub;
 use crate::server::Server;
 
-/// Subscriptions of a page.
+/// Default number of subscriptions per page.
 const LIMIT: i64 = 1024;
 
-/// A subscription of connection `cid`; with its account, where those of several are listed.
+/// Describes a subscription of connection `cid`. `account` is set in lists that span accounts.
 pub(super) fn entry(account: Option<&str>, sub: &Sub, cid: u64) -> Value {
     let text = |b: &[u8]| Value::from(String::from_utf8_lossy(b).into_owned());
     let mut one = Map::new();
@@ -36,14 +36,14 @@ pub(super) fn entry(account: Option<&str>, sub: &Sub, cid: u64) -> Value {
     one.into()
 }
 
-/// The statistics of the routing table of `account`.
+/// The sublist statistics of `account`.
 pub(super) fn stats(account: &Account) -> Stats {
     let mut stats = account.sublist.read().stats();
     stats.num_subscriptions = account.subscriptions();
     stats
 }
 
-/// The figures of a routing table.
+/// Converts sublist statistics to JSON.
 pub(super) fn figures(stats: &Stats) -> Value {
     json!({
         "num_subscriptions": stats.num_subscriptions,
@@ -57,7 +57,7 @@ pub(super) fn figures(stats: &Stats) -> Value {
     })
 }
 
-/// The page.
+/// Builds `/subsz`.
 pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     let (subs, test) = (query.switch("subs")?, query.text("test"));
     let offset = query.number("offset", 0)?.max(0);
@@ -107,7 +107,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
     totals.avg_fanout = fanout;
     let count = |n: i64| usize::try_from(n).unwrap_or(0);
     let total = list.len();
-    // Pages must not overlap.
+    // A stable order keeps pages from overlapping.
     list.sort_by_cached_key(|one| (one["cid"].as_u64(), one["sid"].as_str().map(str::to_owned)));
     let shown: Vec<Value> = list.into_iter().skip(count(offset)).take(count(limit)).collect();
     let mut page = Map::new();

@@ -1,4 +1,4 @@
-//! `/varz`: the server in general.
+//! `/varz`: general server settings and statistics.
 
 use natterjack_config::link::Writes;
 use serde_json::{Map, Value, json};
@@ -13,7 +13,7 @@ use natterjack_jsapi::GoTime;
 use natterjack_jsapi::account::ApiStats;
 use natterjack_jsapi::versioning::API_LEVEL;
 
-/// Time between two moments, as Go's monitoring writes it.
+/// Formats a duration as nats-server does for `uptime` and `idle`.
 pub(super) fn span(ns: i64) -> String {
     let seconds = ns.max(0) / 1_000_000_000;
     let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
@@ -39,25 +39,25 @@ pub(super) fn span(ns: i64) -> String {
     format!("{seconds}s")
 }
 
-/// Resident memory, bytes. Pages of files that were read are left out: the system takes them back when it needs them.
+/// Resident memory, in bytes. File-backed pages are excluded, since the kernel reclaims them when it needs to.
 pub(crate) fn memory() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     own_pages(&text).unwrap_or(0) * rustix::param::page_size() as u64
 }
 
-/// Pages in the text of `/proc/self/statm` that hold no file: those that are resident, without the shared ones.
+/// The anonymous pages in `/proc/self/statm`: resident minus shared.
 fn own_pages(statm: &str) -> Option<u64> {
     let mut fields = statm.split(' ').skip(1);
     let (resident, shared): (u64, u64) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
     Some(resident.saturating_sub(shared))
 }
 
-/// `/debug/vars`. Of the statistics of Go's runtime only the memory taken from the system has a counterpart here.
+/// `/debug/vars`. Of Go's runtime statistics, only the memory obtained from the OS has an equivalent here.
 pub(crate) fn expvars() -> Value {
     json!({"memstats": {"Sys": memory()}, "cmdline": cmdline()})
 }
 
-/// Processor time used so far, seconds.
+/// CPU time used so far, in seconds.
 pub(super) fn cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let ticks = std::time::Duration::from_secs(cpu::ticks(&stat).unwrap_or(0));
@@ -65,7 +65,7 @@ pub(super) fn cpu_seconds() -> f64 {
     (ticks / per_second.max(1)).as_secs_f64()
 }
 
-/// Percent of one processor this process uses.
+/// CPU usage of this process, in percent of one core.
 pub(crate) fn cpu(server: &Server) -> Value {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let ticks = cpu::ticks(&stat).unwrap_or(0);
@@ -73,17 +73,17 @@ pub(crate) fn cpu(server: &Server) -> Value {
     server.cpu.percent(ticks, per_second, clock::mono())
 }
 
-/// The group of the cluster's list of streams.
+/// The state of the meta group, in a cluster.
 pub(crate) fn meta(server: &Server) -> Option<Value> {
     jsz::meta_cluster(server)
 }
 
-/// Processors there are.
+/// Number of available cores.
 pub(crate) fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
-/// JetStream's configuration and use.
+/// JetStream's configuration and usage.
 pub(crate) fn jetstream(server: &Server) -> Option<(Value, Value)> {
     let jetstream = server.jetstream()?;
     let live = server.live.load();
@@ -103,7 +103,7 @@ pub(crate) fn jetstream(server: &Server) -> Option<(Value, Value)> {
     if !options.domain.is_empty() {
         config["domain"] = options.domain.clone().into();
     }
-    // nats-server writes this when no limit of its storage is measured.
+    // nats-server reports this when both storage limits are configured instead of derived from the machine.
     if options.max_memory_bytes > Some(0) && options.max_store_bytes > Some(0) {
         config["compress_ok"] = true.into();
     }
@@ -164,7 +164,7 @@ pub(crate) fn jetstream_limits(server: &Server) -> Value {
     all.into_iter().filter(|(_, value)| *value != 0).collect()
 }
 
-/// A timeout as Go writes it: whole seconds without a fraction.
+/// Converts a timeout to seconds as Go encodes them in JSON: whole numbers have no fraction.
 pub(crate) fn seconds(ns: u64) -> Value {
     const SECOND_NS: u64 = 1_000_000_000;
     if ns.is_multiple_of(SECOND_NS) {
@@ -173,7 +173,7 @@ pub(crate) fn seconds(ns: u64) -> Value {
     std::time::Duration::from_nanos(ns).as_secs_f64().into()
 }
 
-/// Adds the `write_deadline` and `write_timeout` that a block of links sets.
+/// Adds the `write_deadline` and `write_timeout` of a `cluster`, `gateway` or `leafnodes` block.
 pub(super) fn put_writes(block: &mut Value, writes: Writes) {
     if let Some(ns) = writes.deadline_ns {
         block["write_deadline"] = ns.into();
@@ -183,12 +183,12 @@ pub(super) fn put_writes(block: &mut Value, writes: Writes) {
     }
 }
 
-/// Whether clients' certificates are checked for having been revoked.
+/// Whether `endpoint` checks client certificates for revocation with OCSP.
 pub(crate) fn checks_status(endpoint: Option<&Endpoint>) -> bool {
     endpoint.is_some_and(|tls| tls.options.ocsp_peer.verify)
 }
 
-/// The same for certificates of anybody.
+/// Whether any listener or leaf node remote checks certificates with OCSP.
 fn checks_certificates(server: &Server) -> bool {
     let live = server.live.load();
     let leafs = server.leafnodes.get();
@@ -201,7 +201,7 @@ fn checks_certificates(server: &Server) -> bool {
         || hubs.any(|tls| tls.ocsp_peer.verify)
 }
 
-/// The end of a certificate's time, as pages show it.
+/// The expiry time of the endpoint's certificate.
 pub(super) fn expiry(endpoint: &Endpoint) -> Option<Value> {
     let seconds = endpoint.material().expires?;
     Some(GoTime(seconds.saturating_mul(1_000_000_000)).to_string().into())
@@ -293,7 +293,7 @@ fn put_traffic(page: &mut Map<String, Value>, server: &Server) {
     }
 }
 
-/// Adds the operators, and the number of logins that their pinned accounts kept out.
+/// Adds the trusted operators, and the number of logins rejected because their account is not pinned.
 fn put_operators(page: &mut Map<String, Value>, server: &Server) {
     let live = server.live.load();
     let tokens = live
@@ -325,7 +325,7 @@ fn put_connect_urls(page: &mut Map<String, Value>, server: &Server, urls: &[Stri
     }
 }
 
-/// The page.
+/// Builds `/varz`.
 pub(super) fn page(server: &Server) -> Value {
     let info = server.info();
     let mut page = Map::new();

@@ -1,11 +1,11 @@
-//! `websocket` in `/varz`: the port for WebSocket clients as configured.
+//! The `websocket` section of `/varz`.
 
 use serde_json::{Map, Value};
 
 use super::varz::{checks_status, expiry, seconds};
 use crate::server::Server;
 
-/// The settings that are set.
+/// The WebSocket settings, without those that are empty, zero or `false`.
 pub(super) fn settings(server: &Server) -> Value {
     let live = server.live.load();
     let (Some(port), Some(address)) = (&live.tls.websocket, server.websockets.get()) else {

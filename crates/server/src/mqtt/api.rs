@@ -1,4 +1,4 @@
-//! Requests to JetStream for a client: its task waits for the answer, and keeps other mail meanwhile.
+//! JetStream requests on behalf of an MQTT client. While its task waits for a response, other inbox items are queued.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,23 +19,22 @@ use crate::router::message::Routed;
 /// Time without an answer after which a request is sent again.
 const ASKS_AGAIN_NS: u64 = 500_000_000;
 
-/// Reason why JetStream refused a request.
+/// A failed JetStream request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// Code of the error; 0 without an answer.
+    /// JetStream's error code; 0 for a local error such as a timeout.
     pub(super) code: u64,
-    /// Its text.
     pub(super) text: String,
 }
 
 impl Failure {
-    /// The stream is not there.
+    /// Stream not found.
     pub(super) const NO_STREAM: u64 = 10_059;
-    /// The message is not there.
+    /// Message not found.
     pub(super) const NO_MESSAGE: u64 = 10_037;
-    /// The subject has another last sequence than expected.
+    /// The subject's last sequence is not the expected one.
     pub(super) const WRONG_LAST_SEQUENCE: u64 = 10_071;
-    /// The account has no JetStream.
+    /// JetStream is not enabled for the account.
     pub(super) const NO_JETSTREAM: u64 = 10_039;
 
     pub(super) fn silence(text: &str) -> Self {
@@ -55,7 +54,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// The answer `json`, or the failure that it reports.
+/// Parses a JetStream API response, and turns its `error` field into an `ApiError`.
 pub(super) fn outcome(json: &[u8]) -> Result<Value, Failure> {
     let answer: Value = serde_json::from_slice(json).map_err(|e| Failure::silence(&e.to_string()))?;
     match answer.get("error") {
@@ -67,7 +66,7 @@ pub(super) fn outcome(json: &[u8]) -> Result<Value, Failure> {
     }
 }
 
-/// Headers and payload of a `message` as the JetStream API gives it.
+/// Decodes the headers and payload of a `message` in a JetStream API response.
 pub(super) fn content(message: &Value) -> (Vec<u8>, Vec<u8>) {
     let bytes = |field: &str| {
         let text = message[field].as_str().unwrap_or_default();
@@ -83,8 +82,8 @@ fn payload_of(request: &Value) -> String {
     request.to_string()
 }
 
-/// Publishes for the server itself; `false` without a subscriber. The account's mappings apply: they may lead to the JetStream
-/// of another domain.
+/// Publishes as the server itself. Returns `false` if there is no subscriber. The account's mappings apply, since they
+/// may lead to the JetStream of another domain.
 pub(super) fn publish_own(
     lane: &mut Lane,
     subject: &[u8],
@@ -105,7 +104,7 @@ pub(super) fn publish_own(
 }
 
 impl Client {
-    /// Publishes for the server itself, in the client's account; `false` without a subscriber.
+    /// Publishes as the server itself, in the client's account. Returns `false` if there is no subscriber.
     pub(super) fn tell(
         &mut self,
         subject: &[u8],
@@ -116,7 +115,7 @@ impl Client {
         publish_own(self.guest.lane(), subject, reply, headers, payload)
     }
 
-    /// Publishes a request, and gives the number that its answer will have.
+    /// Publishes a request without waiting. Returns its id, or `None` if there is no subscriber.
     pub(super) fn request(&mut self, subject: &[u8], headers: &[u8], payload: &[u8]) -> Option<u64> {
         self.requests += 1;
         let reply = reply_subject(&self.origin, self.conn.id, self.requests);
@@ -124,7 +123,7 @@ impl Client {
             .then_some(self.requests)
     }
 
-    /// Asks and waits for the answer, as long as the configuration says.
+    /// Sends a request and waits for the response, up to the configured API timeout.
     pub(super) async fn ask(
         &mut self,
         subject: &[u8],
@@ -136,7 +135,7 @@ impl Client {
         answer.ok_or_else(|| self.late())
     }
 
-    /// Asks and waits for the answer until then; gives none when it is late.
+    /// Sends a request and waits for the response. Returns `None` if `deadline` passes first.
     async fn ask_until(
         &mut self,
         until: u64,
@@ -171,8 +170,8 @@ impl Client {
         Failure::silence(&format!("timeout after {waited}"))
     }
 
-    /// Sends an idempotent request to the JetStream API, and repeats it until it is answered: a cluster does not answer
-    /// until it has a leader.
+    /// Sends an idempotent request to the JetStream API, and retries until it is answered or times out: a cluster does
+    /// not respond until it has a leader.
     pub(super) async fn api_again(&mut self, what: &str, request: &Value) -> Result<Value, Failure> {
         let (subject, payload) = (self.api_subject(what), payload_of(request));
         let until = self.answers_until();
@@ -187,21 +186,21 @@ impl Client {
         }
     }
 
-    /// Asks the JetStream API.
+    /// Sends a JetStream API request and waits for the response.
     pub(super) async fn api(&mut self, what: &str, request: &Value) -> Result<Value, Failure> {
         let subject = self.api_subject(what);
         let payload = payload_of(request);
         self.ask(subject.as_bytes(), b"", payload.as_bytes()).await
     }
 
-    /// Asks the JetStream API without waiting for an answer.
+    /// Sends a JetStream API request without a reply subject.
     pub(super) fn tell_api(&mut self, what: &str, request: &Value) {
         let subject = self.api_subject(what);
         let payload = payload_of(request);
         self.tell(subject.as_bytes(), None, b"", payload.as_bytes());
     }
 
-    /// Asks the JetStream API; gives the number that the answer will have.
+    /// Sends a JetStream API request without waiting, and returns its id.
     pub(super) fn request_api(&mut self, what: &str, request: &Value) -> Option<u64> {
         let subject = self.api_subject(what);
         self.request(subject.as_bytes(), b"", payload_of(request).as_bytes())
@@ -212,7 +211,7 @@ impl Client {
         domain::api_subject(self.guest.live(), &account, what)
     }
 
-    /// Sorts the client's mail: the awaited answer, answers about stored messages, and messages for the client.
+    /// Drains the inbox, which holds the awaited response, responses to pending stores, and deliveries for the client.
     pub(super) fn take_mail(&mut self) {
         self.inbox.take(&mut self.mail);
         for item in std::mem::take(&mut self.mail.0) {
@@ -227,7 +226,7 @@ impl Client {
         }
     }
 
-    /// Waits for the answers to all `requests`, after the answers to earlier ones.
+    /// Waits for the responses to all `requests`, which are queued behind the earlier pending stores.
     pub(super) async fn all_stored(&mut self, requests: Vec<u64>) -> Result<(), Failure> {
         let until = self.answers_until();
         let mut store = Store {
@@ -241,7 +240,7 @@ impl Client {
             self.guest.settle().await;
             self.stores.push_back(store);
             self.take_mail();
-            // Nobody else puts anything behind it meanwhile.
+            // Nothing else was pushed meanwhile, so the last entry is this one.
             let Some(back) = self.stores.pop_back() else { break };
             store = back;
             if let Some(failure) = store.failure.take() {
@@ -259,13 +258,13 @@ impl Client {
         Ok(())
     }
 
-    /// Time at which an answer to a request of now is late, monotonic nanoseconds.
+    /// The deadline for a request sent now, in monotonic nanoseconds.
     pub(super) fn answers_until(&self) -> u64 {
         let api_timeout = u64::try_from(self.guest.live().mqtt.api_timeout_ns).unwrap_or(0);
         clock::mono().saturating_add(api_timeout)
     }
 
-    /// A stored message was answered.
+    /// Records the response to a request of a pending store.
     fn on_stored(&mut self, request: u64, answer: &KeptMessage) {
         let Some(store) = self
             .stores
@@ -283,7 +282,7 @@ impl Client {
         }
     }
 
-    /// Sends an answer that only names a packet.
+    /// Sends a PUBACK, PUBREC, PUBREL or PUBCOMP.
     pub(super) fn answer(&mut self, kind: u8, id: u16) {
         let mut out = Vec::new();
         encode::answer(&mut out, kind, id);

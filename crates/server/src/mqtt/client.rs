@@ -1,4 +1,4 @@
-//! The task of one client: reads packets, acts on them in their order, and sends its messages.
+//! The task of one MQTT client: reads packets, handles them in order, and sends the client its messages.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,46 +23,46 @@ use crate::conn::{CloseReason, Conn};
 use crate::live::Live;
 use crate::server::Server;
 
-/// Room made for a read, bytes.
+/// Buffer space reserved for a read, in bytes.
 const READ_BYTES: usize = 16 * 1024;
-/// The same for a client that fills it, bytes.
+/// Buffer space for a client whose reads fill [`READ_BYTES`].
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// The same before the client has logged in.
+/// Buffer space before the client is authenticated.
 const EARLY_READ_BYTES: usize = 128;
-/// Reads in a row before other tasks get a turn.
+/// Most consecutive reads before yielding to other tasks.
 const READS_MAX: usize = 16;
-/// Messages whose storage may be awaited at a time; beyond it nothing more is read from the client.
+/// Most pending stores per client. At the limit, nothing more is read from its socket.
 const STORES_MAX: usize = 2_048;
 
-/// Next step once a message is stored.
+/// What to do once a message is stored.
 #[derive(Debug)]
 pub(super) enum Then {
-    /// The client gets this kind of packet.
+    /// Send an acknowledgement with this packet type and identifier.
     Answer(u8, u16),
-    /// The client gets a PUBREC for its message with QoS 2, and the message waits here too if there is room.
+    /// Send PUBREC for a QoS 2 message, and cache the copy of it, if there was room for one.
     Receive(u16, Option<Box<Received>>),
-    /// The released message of this sequence, which others have now, is deleted; then the client gets a PUBCOMP.
+    /// Delete the released QoS 2 message at this sequence, which the other streams now have, then send PUBCOMP.
     Forget(u16, u64),
-    /// The message that the release is for is acknowledged.
+    /// The PUBREL is stored: acknowledge its message to the consumer, on this subject.
     Acknowledge(Box<[u8]>),
-    /// Nothing: a task waits for it.
+    /// Nothing: the caller is waiting for the result.
     Nothing,
 }
 
-/// A message on its way into streams.
+/// A message whose stream writes are not all acknowledged yet.
 #[derive(Debug)]
 pub(super) struct Store {
-    /// Requests without an answer.
+    /// Ids of the requests that have no response yet.
     pub(super) requests: Vec<u64>,
     pub(super) failure: Option<Failure>,
-    /// Sequence in the last answer.
+    /// Stream sequence in the last response.
     pub(super) sequence: u64,
-    /// Time at which it is given up, monotonic nanoseconds.
+    /// When the store times out, in monotonic nanoseconds.
     pub(super) until: u64,
     pub(super) then: Then,
 }
 
-/// A client and its state.
+/// The state of an MQTT client connection.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) server: Arc<Server>,
@@ -74,32 +74,33 @@ pub(super) struct Client {
     pub(super) session: Option<Session>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) mail: Pile,
-    /// Messages of consumers that the client has not been sent.
+    /// Consumer deliveries that have not been sent to the client yet.
     pub(super) messages: VecDeque<(u32, KeptMessage)>,
-    /// Messages of the client that are being stored, in its order: so they are answered.
+    /// The client's messages that are being stored, in publish order, which is also the order of their
+    /// acknowledgements.
     pub(super) stores: VecDeque<Store>,
-    /// Requests so far.
+    /// Number of requests sent, which is the id of the latest.
     pub(super) requests: u64,
-    /// The request whose answer is waited for, and the answer.
+    /// Id of the request that the task is waiting for, and its response.
     pub(super) awaited: Option<u64>,
     pub(super) answer: Option<KeptMessage>,
     input: BytesMut,
-    /// Room for headers and payload of the next message.
+    /// Reused buffer for the headers and payload of the next message.
     pub(super) body: Vec<u8>,
     /// Time of the client's last packet, monotonic nanoseconds.
     heard: u64,
-    /// How long it may be silent, nanoseconds; 0 for ever.
+    /// The keep-alive timeout, in nanoseconds; 0 disables it.
     pub(super) silence_max: u64,
 }
 
-/// Something that a client's task wakes for.
+/// What woke a client's task.
 enum Event {
     Socket(std::io::Result<Ready>),
     Mail,
     Woken,
 }
 
-/// Serves one client until it ends.
+/// Serves one client until its connection closes.
 pub(super) async fn serve(server: Arc<Server>, conn: Arc<Conn>) {
     let mut client = Client::new(&server, &conn);
     Box::pin(encrypt(Arc::clone(client.guest.live()), Arc::clone(&conn))).await;
@@ -137,7 +138,7 @@ impl Client {
             let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
             let reads = self.stores.len() < STORES_MAX;
             let event = timeout(wait, next_event(&conn, &self.inbox, reads)).await;
-            // First, so that no packet that was sent after a reload is handled with the former permissions.
+            // Done first, so that no packet sent after a reload is handled with the old permissions.
             if self.guest.refresh().await {
                 self.review_consumers();
             }
@@ -188,7 +189,7 @@ impl Client {
         }
     }
 
-    /// Does the work that the last event made possible.
+    /// Runs after each event: completes pending stores, sends deliveries, flushes, and checks timers.
     async fn after_round(&mut self) {
         self.finish_stores();
         self.send_messages();
@@ -211,7 +212,7 @@ impl Client {
         self.guest.on_time();
         let silence = clock::mono().saturating_sub(self.heard);
         if self.silence_max > 0 && silence >= self.silence_max {
-            // nats-server waits by a deadline of its reads, and says so.
+            // nats-server enforces keep-alive with a read deadline, and reports a read error.
             self.conn.close(CloseReason::ReadError);
         }
     }
@@ -253,13 +254,13 @@ impl Client {
             }
         }
         if self.input.is_empty() {
-            // A waiting client holds no memory for its next packet.
+            // An idle client holds no read buffer.
             self.input = BytesMut::new();
         }
         tokio::task::yield_now().await;
     }
 
-    /// Acts on the packets that have come as a whole.
+    /// Handles all complete packets in the input buffer.
     async fn on_input(&mut self) {
         let mut input = std::mem::take(&mut self.input);
         while !input.is_empty() && !self.conn.is_closed() {
@@ -285,7 +286,7 @@ impl Client {
         self.input = input;
     }
 
-    /// Checks that a client begins with CONNECT, and keeps to the size limit before login.
+    /// Checks that a client starts with CONNECT, and returns a parser whose size limit is lower before authentication.
     fn check_first<'a>(&self, input: &[u8]) -> Result<Parser, Refused<'a>> {
         let mut max_payload = self.guest.max_payload();
         if self.session.is_none() {
@@ -307,7 +308,7 @@ impl Client {
         Ok(step)
     }
 
-    /// Ends the connection of a client that sent something wrong.
+    /// Closes the connection after an invalid packet.
     pub(super) fn refuse(&mut self, refused: &Refused<'_>) {
         let conn = Arc::clone(&self.conn);
         if let Some(id) = refused.id {
@@ -323,7 +324,7 @@ impl Client {
         });
     }
 
-    /// Tells the client the reason of a refused CONNECT.
+    /// Sends a CONNACK that rejects the connection with `code`.
     pub(super) fn refuse_connect(&mut self, code: u8) {
         let mut out = Vec::new();
         encode::connack(&mut out, false, code);
@@ -333,7 +334,7 @@ impl Client {
 
     async fn on_packet(&mut self, packet: Packet<'_>) {
         match packet {
-            // Rare packets keep their state elsewhere: there would be room for it in the task of each client.
+            // Futures of rare packets are boxed, or they would enlarge every client's task.
             Packet::Connect(connect) if self.session.is_none() => Box::pin(self.on_connect(&connect)).await,
             Packet::Connect(_) => self.refuse(&PacketError::SecondConnect.into()),
             Packet::Publish(publish) => self.on_publish(&publish),
@@ -370,13 +371,13 @@ impl Client {
         }
     }
 
-    /// Whether the client reads so slowly that its messages should wait here.
+    /// Whether the client has an outbound backlog, so that its deliveries should stay queued.
     pub(super) fn is_slow(&self) -> bool {
         self.conn.outbound.backlog() != Backlog::Small
     }
 }
 
-/// Does the handshake, where the configuration asks for one. That of a WebSocket is over.
+/// Runs the TLS handshake, if configured. A WebSocket connection has already had its own.
 async fn encrypt(live: Arc<Live>, conn: Arc<Conn>) {
     if conn.io.websocket().is_some() {
         return;
@@ -389,7 +390,7 @@ async fn encrypt(live: Arc<Live>, conn: Arc<Conn>) {
     }
 }
 
-/// Waits for the next event; with `reads` also for packets of the client.
+/// Waits for the next event. The socket is polled for input only if `can_read`.
 async fn next_event(conn: &Conn, inbox: &Inbox, reads: bool) -> Event {
     let is_blocked = conn.outbound.blocked_since().is_some();
     let interest = match (reads, is_blocked) {

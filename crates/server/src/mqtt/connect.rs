@@ -1,4 +1,12 @@
-//! CONNECT: from credentials to a session, stored before the client gets its CONNACK.
+//! Handles CONNECT: authenticates the client, and creates or resumes its session.
+//!
+//! The client first claims its client id on this server, which evicts an older connection with that id. It then loads
+//! the stored session record, resumes or discards it, and stores the record again before CONNACK is sent. A write that
+//! replaces a record is conditional on that record's sequence, so it fails if another server has written in between.
+//! Other servers see the write, and close their own connection with that client id.
+//!
+//! After a crash, a persistent session resumes from its record. The consumers of a clean session expire through their
+//! inactive threshold, or are deleted at the next CONNECT with that id.
 
 use std::sync::Arc;
 
@@ -15,10 +23,10 @@ use super::{domain, jwt_in, trace};
 use crate::conn::CloseReason;
 use crate::conn::guest::pause;
 
-/// A client whose id was replaced a moment ago is held this long, nanoseconds.
+/// Delay before rejecting a client whose id was taken over a moment ago, in nanoseconds.
 const HELD_NS: u64 = 1_000_000_000;
 
-/// A stored session, and its sequence.
+/// A stored session record and its stream sequence.
 type Stored = (Record, u64);
 
 impl Client {
@@ -70,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Takes the session over from its holder, brings it up to date, and answers.
+    /// Takes the session over from any previous connection, loads and stores it, and sends CONNACK.
     async fn open_session(&mut self, id: &str, connect: &Connect<'_>) -> Result<(), String> {
         let conn = Arc::clone(&self.conn);
         let account = Arc::clone(&self.guest.lane().account);
@@ -121,7 +129,7 @@ impl Client {
         Ok(())
     }
 
-    /// The stored session that the client resumes, or ends if its own is `clean`.
+    /// Loads the stored session that the client resumes, or discards if it connects with `clean`.
     async fn find_session(&mut self, clean: bool) -> Result<Option<Stored>, Failure> {
         let stored = self.load_session().await?;
         let is_protected = stored
@@ -171,7 +179,8 @@ impl Client {
         Ok(Some((record, message["seq"].as_u64().unwrap_or(0))))
     }
 
-    /// Resumes the stored session, unless it or the new one is clean; then its consumers end. `true` if it is resumed.
+    /// Resumes the stored session, unless it or the new one is clean, in which case its consumers are deleted. Returns
+    /// whether it was resumed.
     fn take_over(&mut self, stored: Option<Stored>, clean: bool) -> bool {
         let Some((Record { session: record, .. }, sequence)) = stored else {
             return false;
@@ -195,7 +204,7 @@ impl Client {
         false
     }
 
-    /// Ends the consumer that `config` belongs to, without waiting for that.
+    /// Deletes the consumer with `config`, without waiting for the response.
     pub(super) fn delete_consumer(&mut self, stream: &str, config: &Value) {
         if let Some(name) = config["durable_name"].as_str() {
             self.tell_api(&format!("CONSUMER.DELETE.{stream}.{name}"), &Value::Null);
@@ -216,7 +225,7 @@ impl Client {
         self.store_session().await
     }
 
-    /// Stores the session as it is. Fails when another server has stored it meanwhile.
+    /// Stores the session record. Fails if another server has stored it in the meantime.
     pub(super) async fn store_session(&mut self) -> Result<(), Failure> {
         let Some(session) = &self.session else {
             return Ok(());

@@ -1,14 +1,14 @@
-//! The JetStream domain that keeps the sessions and messages of an account.
+//! The JetStream domain that stores the MQTT sessions and messages of an account.
 
 use natterjack_mqtt::record::SESSION_PREFIX;
 
 use crate::account::GLOBAL_ACCOUNT;
 use crate::live::Live;
 
-/// Subjects that only one JetStream may store: clients use the sequences in its answers.
+/// Subjects that only one JetStream may store, since clients use the sequences in its responses.
 const OWN_RECORDS: [&str; 3] = ["$MQTT.sess.*", "$MQTT.qos2.in.>", "$MQTT.out.>"];
 
-/// The domain for `account`, if it is not the server's own. `default_js_domain` comes before `js_domain`.
+/// The domain for `account`, if it is not the server's own. `default_js_domain` takes precedence over `js_domain`.
 pub(super) fn remote<'a>(live: &'a Live, account: &str) -> Option<&'a str> {
     let of_account = live.options.default_domains.get(account);
     let named = of_account.filter(|name| !name.is_empty());
@@ -16,7 +16,7 @@ pub(super) fn remote<'a>(live: &'a Live, account: &str) -> Option<&'a str> {
     (!named.is_empty() && *named != live.options.jetstream.domain).then_some(named.as_str())
 }
 
-/// The subject of the JetStream request `what` for `account`.
+/// The subject of the JetStream API request `endpoint` for `account`.
 pub(super) fn api_subject(live: &Live, account: &str, what: &str) -> String {
     match remote(live, account) {
         None => format!("$JS.API.{what}"),
@@ -36,7 +36,7 @@ pub(super) fn session_prefix(live: &Live, account: &str) -> String {
     }
 }
 
-/// Subjects that the server sends over no leaf connection of `account`, since its own JetStream stores them.
+/// Subjects that must not be sent over leaf node connections of `account`, since the local JetStream stores them.
 pub(crate) fn kept_here(live: &Live, account: &str) -> &'static [&'static str] {
     let configured = live.options.accounts.iter().find(|known| known.name == account);
     let has_jetstream = live.options.jetstream.enabled

@@ -1,4 +1,4 @@
-//! The end of a client's connection: its will, and its session's, which ends with it or waits for it.
+//! Cleanup when a client's connection closes: publishes its will, and deletes or suspends its session.
 
 use natterjack_mqtt::record;
 use serde_json::json;
@@ -8,14 +8,15 @@ use super::publish::Message;
 use super::session::{LastWill, Session};
 use crate::conn::CloseReason;
 
-/// Asks a stream to deliver a message again.
+/// Negative acknowledgement, which requests a redelivery.
 const AGAIN: &[u8] = b"-NAK";
 
 impl Client {
     pub(super) async fn finish(&mut self) {
         let reason = self.conn.facts.lock().reason;
         if reason != Some(CloseReason::ServerShutdown) {
-            // A released message that stayed in its stream would be taken for the next one with its identifier.
+            // A released QoS 2 message left in its stream would be mistaken for the next one with its packet
+            // identifier.
             self.await_stores(|then| matches!(then, Then::Forget(..))).await;
         }
         if let Some(will) = self.session.as_mut().and_then(|session| session.will.take())
@@ -50,8 +51,8 @@ impl Client {
         self.guest.settle().await;
     }
 
-    /// Deletes the data of a session that ends. A persistent session gets its unacknowledged messages again as soon as its
-    /// client is back.
+    /// Deletes the record and consumers of a clean session. For a persistent session, naks the unacknowledged messages,
+    /// so that they are redelivered as soon as the client reconnects.
     fn leave_session(&mut self, session: &Session) {
         for consumer in session.consumers.values() {
             self.conn.drop_sub(&consumer.sub);
@@ -76,7 +77,7 @@ impl Client {
             return;
         }
         if self.conn.facts.lock().reason == Some(CloseReason::DuplicateClientId) {
-            // The server that took the session over reads the record and ends the rest.
+            // The connection that took the session over reads the record and deletes the consumers.
             return;
         }
         let releases = session

@@ -1,4 +1,5 @@
-//! The clients of one account that speak MQTT: which one holds which session, and which inbox gets their answers.
+//! The MQTT clients of one account: which connection holds each session, and which inbox receives its JetStream
+//! responses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,47 +20,46 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
-/// Time for which an id is blocked after its holder was replaced. It slows down two clients that replace each other over and
-/// over.
+/// How long a client id is blocked after a takeover. This slows down two clients that keep replacing each other.
 const REPLACED_FOR: Duration = Duration::from_secs(1);
-/// Time that a replaced client has to handle the packets that it has sent.
+/// How long an evicted client has to handle the packets that it has already sent.
 const DRAINS_WITHIN: Duration = Duration::from_secs(2);
-/// Time that it has to leave after that.
+/// How long it then has to release its session.
 const LEAVES_WITHIN: Duration = Duration::from_secs(1);
-/// Replaced ids that are remembered.
+/// Number of remembered takeovers at which expired ones are pruned.
 const REPLACED_MAX: usize = 10_000;
 
-/// Clients that hold sessions.
+/// The connections that hold sessions, by client id.
 #[derive(Debug, Default)]
 struct Holders {
     by_id: HashMap<String, Arc<Conn>>,
-    /// When the holder of an id was last replaced.
+    /// When each client id was last taken over.
     replaced: HashMap<String, Instant>,
 }
 
-/// Sessions of an account.
+/// The MQTT state of one account on this server.
 #[derive(Debug, Default)]
 pub(super) struct Hub {
     holders: Mutex<Holders>,
     /// Wakes clients that wait for a session.
     released: Notify,
     inboxes: Mutex<HashMap<u64, Arc<Inbox>>>,
-    /// Locked while a client prepares them.
+    /// Locked while a client creates the streams.
     pub(super) streams: tokio::sync::Mutex<Streams>,
     pub(super) markers: Markers,
 }
 
-/// Reason why a client does not get its session.
+/// Why a client cannot claim its session.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Unavailable {
     /// Clients with this id keep replacing each other.
     Replaced,
-    /// The client that holds it does not leave.
+    /// The previous connection did not release the session in time.
     Held,
 }
 
 impl Hub {
-    /// Gives the session `id` to `conn`. Another client that has it is closed first.
+    /// Assigns the session `id` to `conn`, first closing any other connection that holds it.
     pub(super) async fn claim(&self, id: &str, conn: &Arc<Conn>) -> Result<(), Unavailable> {
         let replaced = self.holders.lock().replaced.get(id).copied();
         if replaced.is_some_and(|at| at.elapsed() < REPLACED_FOR) {
@@ -67,7 +67,7 @@ impl Hub {
         }
         let since = Instant::now();
         loop {
-            // Made before looking, so that nothing that happens in between is missed.
+            // Created before the check, so that a release in between is not missed.
             let released = self.released.notified();
             let Some(holder) = self.take(id, conn) else {
                 return Ok(());
@@ -83,7 +83,7 @@ impl Hub {
         }
     }
 
-    /// Gives the session to `conn` if it is free; else returns its holder.
+    /// Assigns the session to `conn` if it is free. Otherwise returns its holder.
     fn take(&self, id: &str, conn: &Arc<Conn>) -> Option<Arc<Conn>> {
         let mut holders = self.holders.lock();
         let holder = holders.by_id.get(id).cloned();
@@ -93,7 +93,7 @@ impl Hub {
         holder
     }
 
-    /// Closes `holder` once it has read its last packets: a device that reconnects may be ahead of its own DISCONNECT.
+    /// Closes `holder` once it has read its last packets: a device's new connection may overtake its own DISCONNECT.
     async fn evict(&self, id: &str, conn: &Conn, holder: &Conn) {
         holder.is_evicted.store(true, Ordering::Release);
         holder.outbound.wake.notify_one();
@@ -137,7 +137,7 @@ impl Hub {
         self.released.notify_waiters();
     }
 
-    /// Notes that a client of another server holds the session `id` now.
+    /// Closes the local holder of session `id`, because a client of another server has taken it over.
     fn is_held_elsewhere(&self, id: &str) {
         let holder = self.holders.lock().by_id.get(id).cloned();
         if let Some(holder) = holder.filter(|holder| !holder.is_closed()) {
@@ -149,23 +149,23 @@ impl Hub {
         }
     }
 
-    /// Delivers answers for the connection `id` to `inbox`.
+    /// Routes the responses for connection `id` to `inbox`.
     pub(super) fn join(&self, id: u64, inbox: &Arc<Inbox>) {
         self.inboxes.lock().insert(id, Arc::clone(inbox));
     }
 
-    /// Ends [`Self::join`].
+    /// Undoes [`Self::register_inbox`].
     pub(super) fn leave(&self, id: u64) {
         self.inboxes.lock().remove(&id);
     }
 }
 
-/// Subject for the answer to request `number` of the connection `id`.
+/// The reply subject for request `number` of connection `id`.
 pub(super) fn reply_subject(server: &str, id: u64, number: u64) -> String {
     format!("$MQTT.JSA.{server}.{id}.{number}")
 }
 
-/// Subscribes to answers of JetStream for the clients of `hub`, and to news of sessions that other servers store.
+/// Subscribes to the JetStream responses for `clients`, and to the session records that other servers store.
 pub(super) fn listen(hub: &Arc<Hub>, account: &Account, server: &str, prefix: &str) {
     let subject = format!("$MQTT.JSA.{server}.*.*");
     let answers = Answers(Arc::clone(hub));
@@ -178,11 +178,11 @@ pub(super) fn listen(hub: &Arc<Hub>, account: &Account, server: &str, prefix: &s
     account.subscribe(&Sub::service(subject.as_bytes(), Arc::new(records)));
 }
 
-/// The subject of sessions' records.
+/// Watches session records for takeovers by other servers.
 #[derive(Debug)]
 struct Records {
     hub: Arc<Hub>,
-    /// This server, as its own records name it.
+    /// The `origin` in this server's own records.
     server: String,
 }
 
@@ -194,12 +194,12 @@ impl Service for Records {
         {
             self.hub.is_held_elsewhere(&record.id);
         }
-        // The stream answers.
+        // Do not count as a receiver: the response comes from the stream.
         false
     }
 }
 
-/// The subject of answers.
+/// Routes JetStream responses to the inbox of the requesting connection.
 #[derive(Debug)]
 struct Answers(Arc<Hub>);
 

@@ -1,4 +1,4 @@
-//! The inbox of a client's task: messages of its consumers, and answers of JetStream.
+//! The inbox of a client's task, for consumer deliveries and JetStream responses.
 
 use std::sync::Arc;
 
@@ -9,12 +9,10 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::Service;
 
-/// A message that was kept.
+/// An owned copy of a routed message.
 #[derive(Debug, Default)]
 pub(super) struct KeptMessage {
-    /// Its subject.
     pub(super) subject: Vec<u8>,
-    /// Its reply subject.
     pub(super) reply: Vec<u8>,
     headers_len: usize,
     body: Vec<u8>,
@@ -40,16 +38,16 @@ impl KeptMessage {
     }
 }
 
-/// Something for a client's task.
+/// An item in a client's inbox.
 #[derive(Debug)]
 pub(super) enum Item {
-    /// The answer to a request of this number.
+    /// The response to the request with this id.
     Answer(u64, KeptMessage),
-    /// A message of the consumer with this number.
+    /// A delivery from the consumer with this number.
     Message(u32, KeptMessage),
 }
 
-/// Items that wait.
+/// The queued items of an inbox.
 #[derive(Debug, Default)]
 pub(super) struct Pile(pub(super) Vec<Item>);
 
@@ -59,15 +57,15 @@ impl mailbox::Pile for Pile {
     }
 }
 
-/// The mailbox of a client's task. Consumers put no more into it than may be on its way to the client at a time.
+/// The mailbox of a client's task. Consumers deliver no more than their limit of messages in flight.
 pub(super) type Inbox = Mailbox<Pile>;
 
-/// Puts `item` into `inbox` without waiting for room: the senders limit what comes.
+/// Pushes `item` without backpressure, since the senders are limited themselves.
 pub(super) fn put(inbox: &Inbox, item: Item) {
     inbox.push(0, |pile| pile.0.push(item));
 }
 
-/// The subject to which a consumer delivers.
+/// The subscription to a consumer's deliver subject.
 #[derive(Debug)]
 pub(super) struct Deliveries {
     /// The client's inbox.

@@ -72,8 +72,8 @@ impl Client {
             .map(drop)
     }
 
-    /// Gives each retained message its own subject, if the stream with `config` is in the old form. The limit per subject is
-    /// set last: it would discard the old messages, and its absence lets an interrupted conversion continue.
+    /// Moves each retained message to its own subject, if the stream with `config` has the old layout. The per-subject
+    /// limit is set last: it would discard the old messages, and its absence lets an interrupted conversion continue.
     pub(super) async fn convert_retained(&mut self, mut config: Value) -> Result<(), Failure> {
         let update = format!("STREAM.UPDATE.{RETAINED}");
         let subjects = json!([format!("{RETAINED_PREFIX}>")]);

@@ -1,8 +1,8 @@
 //! Deletion markers of retained messages.
 //!
-//! A retained message is deleted by storing a marker in its place, so that streams which source this one, and those behind
-//! leaf connections, lose the message too. The marker is removed once sources have had time to copy it. Markers that are left
-//! over, by a restart or in a sourcing stream, are removed when a subscription comes across them.
+//! A retained message is deleted by storing a marker in its place, so that streams which source this one, and those
+//! behind leaf node connections, lose the message too. The marker is removed once sources have had time to copy it.
+//! Markers left over by a restart, or in a sourcing stream, are removed when a subscription finds them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::clock;
 use crate::server::Server;
 use crate::spawn::contained;
 
-/// Time that a marker stays, at least.
+/// Minimum lifetime of a marker.
 const KEPT_FOR: Duration = Duration::from_secs(1);
 /// Bytes of subjects that may wait for removal in one account.
 const PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -49,7 +49,7 @@ struct Pending {
 }
 
 impl Markers {
-    /// Takes the next batch. Without one, the task must end.
+    /// Takes the next batch of subjects. If there is none, the removal task must exit.
     fn take(&self) -> Option<HashSet<String>> {
         let mut pending = self.0.lock();
         let subjects = std::mem::take(&mut *pending).subjects;

@@ -1,9 +1,9 @@
-//! Clients that speak MQTT 3.1.1. Packets and rules are in `natterjack_mqtt`; here are the tasks and streams behind them. A
-//! client has one task, which owns its session. Messages of consumers and answers of JetStream reach the session through the
-//! task's inbox; messages with QoS 0 go past it to the socket.
+//! MQTT 3.1.1 clients. The codec and protocol rules are in `natterjack_mqtt`; this module has the tasks and the
+//! JetStream streams. Each client has one task, which owns its session. Consumer deliveries and JetStream responses
+//! reach the task through its inbox; QoS 0 messages bypass it and go straight to the socket.
 //!
 //! ```text
-//!   PUBLISH ─▶ Client ─▶ Guest::publish ─▶ Lane::route ─▶ Target::Client, Target::Mqtt (QoS 0)
+//!   PUBLISH ─▶ Client ─▶ MqttLogin::publish ─▶ Dispatcher::route ─▶ Target::Client, Target::Mqtt (QoS 0)
 //!                 └─ QoS 1, 2 ─▶ stream $MQTT_msgs ─▶ a consumer of each subscription ─▶ Inbox ─▶ Client ─▶ PUBLISH
 //! ```
 
@@ -54,24 +54,24 @@ use hub::Hub;
 pub(crate) use review::review_retained;
 pub(crate) use subscriber::{Subscriber, store_imported};
 
-/// Length of hashes in the names of sessions and servers.
+/// Length of the hashes of client ids and server names.
 const HASH_LEN: usize = 8;
-/// How long a handshake may take unless configured otherwise, nanoseconds.
+/// Default timeout of the TLS handshake, in nanoseconds.
 const TLS_TIMEOUT_NS: u64 = 2_000_000_000;
 
-/// MQTT of a running server.
+/// The MQTT state of a running server.
 #[derive(Debug)]
 pub(crate) struct Mqtt {
-    /// Where it listens.
+    /// Address of the MQTT listener.
     pub(crate) address: SocketAddr,
-    /// Hash of the server's name, which says where records and requests come from.
+    /// Hash of the server's name, which marks the origin of records and requests.
     hash: String,
-    /// Accounts whose clients have spoken MQTT.
+    /// The state of each account that has had MQTT clients.
     hubs: Mutex<HashMap<Arc<str>, Arc<Hub>>>,
 }
 
 impl Mqtt {
-    /// The sessions of `account`, whose subjects begin with `prefix`.
+    /// Returns the state of `account`, creating it on first use. `prefix` is that of its session subjects.
     fn hub(&self, account: &Arc<Account>, prefix: &str) -> Arc<Hub> {
         let mut hubs = self.hubs.lock();
         let hub = hubs.entry(Arc::clone(&account.name)).or_insert_with(|| {
@@ -83,10 +83,10 @@ impl Mqtt {
     }
 }
 
-/// Opens the port for clients, if the configuration has one.
+/// Starts the MQTT listener, if one is configured.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log if the listener cannot bind.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let live = server.live.load_full();
     let options = &live.mqtt;
@@ -123,7 +123,7 @@ async fn accept(server: Arc<Server>, mut listener: Listener) {
     }
 }
 
-/// Serves a client at `address`, unless there are enough already.
+/// Serves a client at `address`, unless the connection limit is reached or the server is in lame duck mode.
 pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplus: bool) {
     let limits = &server.options.limits;
     let conn = Conn::new(
@@ -151,7 +151,7 @@ pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplu
     server.on_closed(&conn, CloseReason::MaxConnectionsExceeded, Vec::new());
 }
 
-/// Settings for monitoring, without defaults.
+/// The `mqtt` section of `/varz`. Settings at their defaults are omitted.
 pub(crate) fn settings(server: &Server) -> Value {
     let Some(mqtt) = server.mqtt.get() else {
         return json!({});
@@ -203,7 +203,7 @@ pub(crate) fn jwt_in(password: Option<&str>) -> Option<&str> {
     password.filter(|text| decode::<UserClaims>(text).is_ok())
 }
 
-/// Answer to a CONNECT with wrong credentials.
+/// The CONNACK for a failed authentication.
 pub(crate) fn refused_login(conn: &Conn) -> Vec<u8> {
     let mut out = Vec::new();
     encode::connack(&mut out, false, encode::NOT_AUTHORIZED);

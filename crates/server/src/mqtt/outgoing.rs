@@ -1,4 +1,4 @@
-//! Messages with QoS 1 and 2 on their way to the client, and its answers about them.
+//! Delivers QoS 1 and 2 messages to the client, and handles its PUBACK, PUBREC and PUBCOMP.
 
 use natterjack_mqtt::encode::{Delivery, publish_head};
 use natterjack_mqtt::flight::Origin;
@@ -12,17 +12,18 @@ use super::{sparkplug, trace};
 use crate::conn::CloseReason;
 use crate::conn::write::{Parts, Queued};
 
-/// Facts in the reply subject of a consumer's message.
+/// The metadata in the ack subject of a consumer delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Receipt {
-    /// Times it was delivered, with this one.
+    /// The delivery count, including this delivery.
     delivered: u64,
-    /// Its sequence in the stream.
+    /// The stream sequence.
     sequence: u64,
 }
 
 impl Receipt {
-    /// Reads `$JS.ACK.<stream>.<consumer>.<delivered>.<sequence>.…`, or the longer form that has domain and account first.
+    /// Parses `$JS.ACK.<stream>.<consumer>.<delivered>.<sequence>.…`, or the longer form that starts with domain and
+    /// account.
     fn parse(reply: &[u8]) -> Option<Self> {
         let count = tokens(reply).count();
         let first = if count > 9 { 6 } else { 4 };
@@ -58,7 +59,7 @@ impl Client {
             .is_some_and(|session| session.flights.unacknowledged() < limit)
     }
 
-    /// The oldest held message if there is room for it, else the next delivery.
+    /// Takes the oldest deferred message if `max_ack_pending` allows it, or else the next delivery.
     fn next_message(&mut self) -> Option<(u32, KeptMessage)> {
         if self.has_room()
             && let Some(((_, consumer), message)) = self.session.as_mut()?.held.pop_first()
@@ -75,7 +76,7 @@ impl Client {
         };
         let Some(session) = &mut self.session else { return };
         let Some((filter, subscription)) = session.subscription_of(consumer) else {
-            // The subscription has ended meanwhile.
+            // The subscription was removed in the meantime.
             return;
         };
         let subject = message.subject.strip_prefix(record::MESSAGE_PREFIX.as_bytes());
@@ -94,7 +95,7 @@ impl Client {
             return;
         }
         let Some(id) = session.flights.publish(origin, qos, &message.reply) else {
-            // It comes again.
+            // No packet identifier is free. The consumer redelivers the message.
             return;
         };
         let mut topic = Vec::with_capacity(subject.len());
@@ -149,21 +150,21 @@ impl Client {
         }
     }
 
-    /// Handles PUBACK: the client has a message with QoS 1.
+    /// Handles PUBACK: the client has received a QoS 1 message.
     pub(super) fn on_puback(&mut self, id: u16) {
         let acknowledged = self.session.as_mut().and_then(|s| s.flights.acknowledged(id));
         self.acknowledge(acknowledged.as_deref());
     }
 
-    /// Acknowledges a message at `ack`. Retained ones have no such subject.
+    /// Acknowledges a message to its consumer on `ack`, which is empty for retained messages.
     pub(super) fn acknowledge(&mut self, ack: Option<&[u8]>) {
         if let Some(ack) = ack.filter(|ack| !ack.is_empty()) {
             self.tell(ack, None, b"", b"");
         }
     }
 
-    /// Handles PUBREC: the client has a message with QoS 2. Its release is stored before the message is forgotten, and then
-    /// comes back by the consumer of releases.
+    /// Handles PUBREC: the client has received a QoS 2 message. The PUBREL is stored before the message is
+    /// acknowledged, and is then delivered by the PUBREL consumer.
     pub(super) fn on_pubrec(&mut self, id: u16) {
         let Some(session) = &mut self.session else { return };
         let subject = format!("{}{}", record::RELEASE_PREFIX, session.hash);
@@ -177,7 +178,7 @@ impl Client {
         }
     }
 
-    /// Handles PUBCOMP: the client has forgotten a message with QoS 2.
+    /// Handles PUBCOMP: the client has completed a QoS 2 delivery.
     pub(super) fn on_pubcomp(&mut self, id: u16) {
         let completed = self.session.as_mut().and_then(|s| s.flights.completed(id));
         self.acknowledge(completed.as_deref());

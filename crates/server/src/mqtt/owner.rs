@@ -1,7 +1,7 @@
-//! Protects a persistent session from users with fewer rights than its owner.
+//! Protects a persistent session from users with fewer permissions than its owner.
 //!
-//! Any user of an account may connect with any client id, as MQTT has it, and a device keeps its session when its
-//! credentials are replaced. But a user who could not have made a subscription of the session must not end it, nor
+//! MQTT lets any user of an account connect with any client id, and a device keeps its session when its credentials are
+//! replaced. But a user who could not have created one of the session's subscriptions must not remove it, or
 //! acknowledge its messages.
 
 use natterjack_auth::Verdict;
@@ -15,12 +15,13 @@ use super::session::parts;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     user: String,
-    /// The subjects that it is denied. A user with the same ones takes nothing away by discarding such messages.
+    /// The user's denied subscribe subjects. Another user with the same list loses the owner nothing by discarding such
+    /// messages.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     denied: Vec<String>,
 }
 
-/// A session as it is stored. Other servers ignore the owner, and their records have none.
+/// The stored session record. nats-server ignores the owner, and its records have none.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(flatten)]
@@ -41,7 +42,8 @@ impl Client {
         })
     }
 
-    /// Whether the subscription to `subject` in a session of `owner` is another user's, and beyond this client's rights.
+    /// Whether the subscription to `subject` in a session of `owner` belongs to another user, and exceeds this client's
+    /// permissions.
     pub(super) fn is_protected(&self, owner: Option<&Owner>, subject: &str) -> bool {
         let own = self.as_owner().unwrap_or_default();
         let is_beyond = |verdict| match (verdict, owner) {
@@ -53,13 +55,13 @@ impl Client {
             && (parts(subject).iter()).any(|(subject, _)| is_beyond(self.guest.verdict(subject.as_bytes())))
     }
 
-    /// Whether `record` has a subscription that this client must leave alone.
+    /// Whether `record` has a subscription that this client must not change.
     pub(super) fn has_protected(&self, record: &Record) -> bool {
         let mut subjects = record.session.subs.keys();
         !record.session.clean && subjects.any(|subject| self.is_protected(record.owner.as_ref(), subject))
     }
 
-    /// Whether the client's session has a subscription to `subject` that it must leave alone.
+    /// Whether the client's session has a subscription to `subject` that the client must not change.
     pub(super) fn must_leave(&self, subject: &str) -> bool {
         self.session.as_ref().is_some_and(|session| {
             session.record.subs.contains_key(subject) && self.is_protected(session.owner.as_ref(), subject)

@@ -1,4 +1,16 @@
-//! Messages from the client. One with QoS 1 is answered once streams have it; one with QoS 2 waits in a stream for its release.
+//! Handles PUBLISH and PUBREL from a client.
+//!
+//! A QoS 1 message is routed and stored, and gets its PUBACK once the streams have acknowledged it. A QoS 2 message
+//! takes three steps:
+//!
+//! 1. PUBLISH stores it in `$MQTT_qos2in`, under the client id and packet identifier, and is answered with PUBREC. The
+//!    stream keeps one message per subject, so a repeated PUBLISH is not stored twice.
+//! 2. PUBREL routes it, and stores it in `$MQTT_msgs` with a `Nats-Msg-Id`.
+//! 3. It is deleted from `$MQTT_qos2in`, and PUBCOMP is sent.
+//!
+//! A crash before step 3 leaves the message in `$MQTT_qos2in`. The client then repeats its PUBREL, and `$MQTT_msgs`
+//! drops the second copy by its message id, within the duplicate window. Acknowledgements are sent in publish order. A
+//! failed store closes the connection, so that the client retries.
 
 use std::time::Duration;
 
@@ -14,22 +26,22 @@ use super::trace;
 use crate::clock;
 use crate::conn::CloseReason;
 
-/// Error of a stream that keeps one message of each subject and has one.
+/// The error of a stream that allows one message per subject and already has one.
 const HAS_ONE: &str = "maximum messages per subject exceeded";
 
-/// Room that is kept for the next message, bytes.
+/// Largest body buffer that is kept for reuse, in bytes.
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// A message of a client for all its receivers.
+/// A client's message, ready to be routed and stored.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Message<'a> {
     pub(super) topic: &'a [u8],
     pub(super) subject: &'a [u8],
     pub(super) payload: &'a [u8],
     pub(super) qos: QoS,
-    /// The flags of its packet.
+    /// The PUBLISH flags.
     pub(super) flags: u8,
-    /// Tells it from others in a stream that may have it already.
+    /// The `Nats-Msg-Id`, which deduplicates the message in a stream that may already have it.
     pub(super) id: Option<&'a str>,
 }
 
@@ -53,7 +65,7 @@ impl Client {
         }
     }
 
-    /// Whether `subject` is one of those that hold the sessions and messages of all clients; logs that.
+    /// Whether `subject` is reserved for the server's MQTT streams. Logs a violation if so.
     fn is_reserved(&self, subject: &[u8]) -> bool {
         let is_reserved = subject.starts_with(record::OWN_PREFIX);
         if is_reserved {
@@ -63,7 +75,7 @@ impl Client {
         is_reserved
     }
 
-    /// Answers a message, or acknowledges one, once all `requests` are answered and those before it are done.
+    /// Queues `then`, which runs once all `requests` have responses and all earlier pending stores are complete.
     pub(super) fn await_stored(&mut self, requests: Vec<u64>, then: Then) {
         let until = self.answers_until();
         self.stores.push_back(Store {
@@ -76,7 +88,7 @@ impl Client {
         self.finish_stores();
     }
 
-    /// Waits until no message is being stored whose next step `is_awaited`. Each has a deadline.
+    /// Waits until no pending store has a next step that matches `is_awaited`. Their deadlines bound the wait.
     pub(super) async fn await_stores(&mut self, is_awaited: impl Fn(&Then) -> bool) {
         while self.stores.iter().any(|store| is_awaited(&store.then)) {
             self.guest.settle().await;
@@ -88,8 +100,8 @@ impl Client {
         }
     }
 
-    /// Takes the next step for stored messages. A message that could not be stored ends the connection: the client sends it
-    /// again.
+    /// Runs the next step of completed stores, in order. A failed store closes the connection, so that the client sends
+    /// the message again.
     pub(super) fn finish_stores(&mut self) {
         self.forget_released();
         while let Some(store) = self.stores.front() {
@@ -108,7 +120,7 @@ impl Client {
             if !store.requests.is_empty() {
                 return;
             }
-            // A stream that had a message of this identifier keeps that one.
+            // If the stream already had a message with this packet identifier, it keeps that one.
             let store_sequence = store.failure.is_none().then_some(store.sequence);
             match self.stores.pop_front().map(|store| store.then) {
                 Some(Then::Answer(kind, id)) => self.answer(kind, id),
@@ -126,8 +138,8 @@ impl Client {
         }
     }
 
-    /// Passes a message on: to subscribers, to the stream of messages with QoS 1 and 2, and to that of retained ones. Gives the
-    /// numbers of the requests to be answered. A message that the client may not publish is dropped.
+    /// Routes a message to subscribers, and stores it in the QoS 1 and 2 stream and the retained stream as needed.
+    /// Returns the ids of the store requests. A message that the client may not publish is dropped.
     pub(super) fn spread(&mut self, message: &Message<'_>) -> Vec<u64> {
         if self.is_reserved(message.subject) {
             return Vec::new();
@@ -165,7 +177,7 @@ impl Client {
         requests
     }
 
-    /// The number of a request that has a receiver. Without one the connection ends, since the answer would never come.
+    /// Passes `request` through. If it had no receiver, closes the connection, since no response would ever come.
     fn expect(&self, request: Option<u64>) -> Option<u64> {
         if request.is_none() {
             tracing::error!("{} - unable to store message: no stream", self.conn.label());
@@ -179,21 +191,22 @@ impl Client {
         format!("{}{client}.{id}", record::INCOMING_PREFIX)
     }
 
-    /// Message id of a released message. Its sequence alone is not unique: streams of other domains count too.
+    /// The `Nats-Msg-Id` of a released message. The sequence alone is not unique, since streams of other domains use
+    /// the same numbers.
     fn released_id(&self, sequence: u64) -> String {
         let session = self.session.as_ref().map_or("", |session| &session.hash);
         format!("q2-{session}-{sequence}")
     }
 
-    /// Keeps a message with QoS 2 until its release.
+    /// Stores a QoS 2 message until its PUBREL.
     fn keep_publish(&mut self, publish: &Publish<'_>) {
         if self.guest.live().mqtt.reject_qos2_publish {
             tracing::error!("{} - QoS=2 is disabled for PUBLISH messages", self.conn.label());
             return self.conn.close(CloseReason::ProtocolViolation);
         }
-        // Checked now as well as at its release, which may come from another user with the same client id.
+        // Checked now as well as at PUBREL, which may come from another user with the same client id.
         if self.is_reserved(&publish.subject) || !self.guest.check_publish(&publish.subject) {
-            // The protocol has no words for a refusal.
+            // MQTT 3.1.1 has no way to reject a PUBLISH.
             return self.await_stored(Vec::new(), Then::Answer(encode::PUBREC, publish.id));
         }
         let stamp = [b'2', record::flag_digit(publish.flags())];
@@ -212,13 +225,14 @@ impl Client {
         }
     }
 
-    /// Handles PUBREL: a message with QoS 2 goes on, and is forgotten here once streams have it.
+    /// Handles PUBREL: publishes the QoS 2 message, and deletes it from the incoming stream once the other streams have
+    /// it.
     pub(super) async fn on_pubrel(&mut self, id: u16) {
         let is_released = |store: &Store| match store.then {
             Then::Forget(other, _) | Then::Answer(encode::PUBCOMP, other) => other == id,
             _ => false,
         };
-        // A client that does not wait for PUBREC is ahead of the stream.
+        // A client that does not wait for PUBREC may send PUBREL before the message is stored.
         self.await_stores(|then| matches!(then, Then::Receive(other, _) if *other == id))
             .await;
         if self.conn.is_closed() {
@@ -248,7 +262,8 @@ impl Client {
         self.await_stored(Vec::new(), Then::Answer(encode::PUBCOMP, id));
     }
 
-    /// Deletes released messages that other streams have now. All that have come so far go to the disk together.
+    /// Deletes the released messages that the other streams now have. All of them are requested at once, so that they
+    /// share a disk write.
     fn forget_released(&mut self) {
         for at in 0..self.stores.len() {
             let store = &self.stores[at];
@@ -275,7 +290,7 @@ impl Client {
         let stream = record::INCOMING;
         let request = json!({ "last_by_subj": self.incoming_subject(id) });
         let found = match self.api(&format!("STREAM.MSG.GET.{stream}"), &request).await {
-            // It was released before.
+            // The message was already released.
             Err(failure) if failure.code == Failure::NO_MESSAGE => return Ok(()),
             found => found?,
         };

@@ -1,24 +1,24 @@
-//! Messages with QoS 2 between their arrival and their release. A stream has them; those that are remembered here too need not be
-//! read back from it.
+//! A cache of incoming QoS 2 messages between PUBLISH and PUBREL. They are stored in a stream; the cache saves reading
+//! them back.
 
 use std::collections::HashMap;
 
 use natterjack_mqtt::Publish;
 
-/// Messages of one client are remembered up to this many bytes.
+/// Size limit of one client's cache, in bytes.
 const BYTES_MAX: usize = 1024 * 1024;
-/// Bytes that a message takes besides its subject and payload.
+/// Bytes counted for each message in addition to its topic, subject and payload.
 const OVERHEAD: usize = 128;
 
-/// A message that waits for its release.
+/// A QoS 2 message that waits for its PUBREL.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Received {
     pub(super) topic: Box<[u8]>,
     pub(super) subject: Box<[u8]>,
     pub(super) payload: Box<[u8]>,
-    /// The flags of its packet.
+    /// The PUBLISH flags.
     pub(super) flags: u8,
-    /// Its sequence in the stream, once that has it.
+    /// The stream sequence, once the message is stored.
     pub(super) sequence: u64,
 }
 
@@ -28,16 +28,16 @@ impl Received {
     }
 }
 
-/// Remembered messages, by the client's identifiers.
+/// The cached messages, by packet identifier.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     messages: HashMap<u16, Box<Received>>,
-    /// Bytes of these, and of those that the stream has not taken yet.
+    /// Bytes of the cached messages, and of the copies whose store is still pending.
     bytes: usize,
 }
 
 impl Waiting {
-    /// Copies a message that is on its way into the stream, if there is room.
+    /// Copies a message that is being stored, if the cache has room for it.
     pub(super) fn copy(&mut self, publish: &Publish<'_>) -> Option<Box<Received>> {
         let weight = 2 * publish.subject.len() + publish.payload.len() + OVERHEAD;
         if self.bytes + weight > BYTES_MAX {
@@ -54,7 +54,8 @@ impl Waiting {
         Some(Box::new(received))
     }
 
-    /// The stream has taken the message at `sequence`, or has had one of this `id` before, which counts then.
+    /// Caches a message that was stored at `sequence`. `None` means that the stream already had a message with this
+    /// `id`, so the copy is dropped.
     pub(super) fn keep(&mut self, id: u16, mut received: Box<Received>, sequence: Option<u64>) {
         match sequence {
             Some(sequence) => {
@@ -65,7 +66,7 @@ impl Waiting {
         }
     }
 
-    /// Takes out the message that is released.
+    /// Removes and returns the message for a PUBREL.
     pub(super) fn release(&mut self, id: u16) -> Option<Box<Received>> {
         let received = self.messages.remove(&id)?;
         self.bytes -= received.weight();

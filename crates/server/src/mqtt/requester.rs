@@ -1,4 +1,5 @@
-//! JetStream requests of the server's own MQTT tasks. They use the API like a client, since a stream may be on another server.
+//! JetStream requests of MQTT background tasks. They use the API like a client, since a stream may be on another
+//! server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,7 @@ impl Requester {
         &self.lane.account.name
     }
 
-    /// Sends the API request `verb` about the stream of retained messages.
+    /// Sends the API request `verb` for the stream of retained messages.
     pub(super) async fn retained_api(&mut self, verb: &str, request: &Value) -> Result<Value, Failure> {
         let what = format!("{verb}.{}", record::RETAINED);
         let subject = domain::api_subject(&self.server.live.load(), self.account(), &what);
@@ -89,7 +90,7 @@ impl Drop for Requester {
     }
 }
 
-/// Waits for the answer to `request`, and drops others: a stream behind a leaf connection may answer too.
+/// Waits for the response to `request`, and drops others: a stream behind a leaf node connection may respond too.
 async fn answer_to(request: u64, inbox: &Inbox) -> Result<Value, Failure> {
     loop {
         inbox.arrived().await;

@@ -1,4 +1,4 @@
-//! Retained messages: the last of each topic that was published so, for later subscribers.
+//! Retained messages: the last message with the RETAIN flag on each topic, which new subscriptions receive.
 
 use data_encoding::BASE64;
 use natterjack_mqtt::encode::Delivery;
@@ -13,7 +13,7 @@ use super::publish::Message;
 use super::session::parts;
 use super::{markers, sparkplug};
 
-/// The request for the first message on `filter` from `sequence` on.
+/// The STREAM.MSG.GET request for the first message on `filter` at or after `sequence`.
 pub(super) fn next_request(filter: &str, sequence: u64) -> Value {
     json!({ "seq": sequence, "next_by_subj": filter })
 }
@@ -30,8 +30,8 @@ fn flags_and_payload(headers: &[u8], payload: Vec<u8>) -> Option<(u8, Vec<u8>)> 
 }
 
 impl Client {
-    /// Stores `message`, which went to `subject`, if it is to be retained or is a Sparkplug birth. Returns the number of the
-    /// request to be answered.
+    /// Stores `message`, which was published on `subject`, if it has the RETAIN flag or is a Sparkplug birth. Returns
+    /// the id of the store request.
     pub(super) fn retain(&mut self, subject: &[u8], message: &Message<'_>) -> Option<u64> {
         match (message.flags & 1 != 0, sparkplug::is_birth(subject)) {
             (true, false) => self.store_retained(subject, message),
@@ -82,7 +82,7 @@ impl Client {
         self.request(&stored, &headers, message.payload)
     }
 
-    /// Sends the retained messages that a subscription to `filter` asks for.
+    /// Sends the retained messages that match the subscription to `filter`.
     pub(super) async fn send_retained(&mut self, filter: &str, granted: QoS) {
         let Some(subscription) = self
             .session

@@ -1,6 +1,7 @@
-//! After a reload, removes the retained messages that their users could not publish any more.
+//! After a reload, removes the retained messages that their publishers are no longer allowed to publish.
 //!
-//! Each server checks the messages that were published through it, and only those of configured users whose rights have changed.
+//! Each server checks the messages that were published through it, and only those of configured users whose permissions
+//! have changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,10 +21,10 @@ use crate::live::Live;
 use crate::server::Server;
 use crate::spawn::contained;
 
-/// The present permissions of users by name; `None` for one that has left the account.
+/// The new permissions of changed users, by name; `None` for a user who was removed from the account.
 type Changed = HashMap<String, Option<Permissions>>;
 
-/// Starts the review of each account in which the reload has changed a user of `before`.
+/// Starts a review of each account in which a user has changed since the configuration `before`.
 pub(crate) fn review_retained(server: &Arc<Server>, before: &Live) {
     let live = server.live.load_full();
     let publish = |permissions: &Option<Arc<Permissions>>| {

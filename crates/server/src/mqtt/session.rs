@@ -1,4 +1,4 @@
-//! The session of one client: its subscriptions, and the messages on their way to it.
+//! The session of one client: its subscriptions, and the messages in flight to it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use super::owner::Owner;
 use super::received::Waiting;
 use crate::router::sub::Sub;
 
-/// Number of the consumer of releases.
+/// Consumer number of the PUBREL consumer.
 pub(super) const RELEASES: u32 = 0;
-/// Number of the first consumer of a subscription.
+/// First consumer number for subscriptions.
 const FIRST: u32 = 1;
-/// Messages that may be on their way to all subscriptions of a client.
+/// Limit of the sum of `max_ack_pending` over all consumers of a session.
 pub(super) const PENDING_MAX: u64 = 65_535;
 
-/// A will, kept until the client goes.
+/// A will, kept until the connection closes.
 #[derive(Debug)]
 pub(super) struct LastWill {
     pub(super) topic: String,
@@ -42,35 +42,34 @@ impl From<&Will<'_>> for LastWill {
     }
 }
 
-/// A consumer that the client's task hears.
+/// A consumer that delivers to the client's task.
 #[derive(Debug)]
 pub(super) struct Consumer {
-    /// Its key in the session's record: the subscription it is for.
+    /// Its key in the session record, which identifies the subscription.
     pub(super) key: String,
-    /// Its subscription to the deliver subject.
+    /// The subscription to its deliver subject.
     pub(super) sub: Arc<Sub>,
 }
 
-/// A subscription of the session, by its subject.
+/// An MQTT subscription.
 #[derive(Debug, Default)]
 pub(super) struct Subscription {
     pub(super) qos: QoS,
-    /// Its own subscriptions: one subject, or for `a/#` also `a`.
+    /// Its NATS subscriptions: one, or for `a/#` a second one for `a`.
     pub(super) live: Vec<Arc<Sub>>,
     /// Pseudo consumer id under which its retained messages are tracked in flight.
     pub(super) retained: u32,
 }
 
-/// A session.
 #[derive(Debug)]
 pub(super) struct Session {
     /// The client id.
     pub(super) id: String,
-    /// Its hash, which names the session's record and consumers.
+    /// Hash of the client id, which names the session's record and consumers.
     pub(super) hash: String,
     /// The record as it is to be stored.
     pub(super) record: record::Session,
-    /// The user whose session it is.
+    /// The user who owns the session.
     pub(super) owner: Option<Owner>,
     /// Whether it is stored separately from another user's session with the same client id.
     is_detached: bool,
@@ -83,7 +82,7 @@ pub(super) struct Session {
     pub(super) flights: Flights,
     /// Messages that wait for room within `max_ack_pending`, by sequence and consumer. Each consumer's own limit bounds them.
     pub(super) held: BTreeMap<(u64, u32), KeptMessage>,
-    /// Messages with QoS 2 that wait for their release.
+    /// Cached QoS 2 messages that wait for their PUBREL.
     pub(super) received: Waiting,
     pub(super) will: Option<LastWill>,
 }
@@ -112,25 +111,26 @@ impl Session {
         }
     }
 
-    /// Gives a clean session records and consumers of its own, so that the stored session of its client id stays.
+    /// Switches a clean session to its own record and consumers, so that the stored session with its client id is
+    /// preserved.
     pub(super) fn detach(&mut self) {
-        // No client id has a blank.
+        // Client ids contain no spaces, so this cannot collide with one.
         self.hash = name_hash(&format!("{} detached", self.id), HASH_LEN);
         self.is_detached = true;
     }
 
-    /// Names the session in the subjects of incoming messages with QoS 2.
+    /// The token that identifies the session in the subjects of incoming QoS 2 messages.
     pub(super) fn sender(&self) -> &str {
         if self.is_detached { &self.hash } else { &self.id }
     }
 
-    /// A number for a new consumer.
+    /// Allocates a consumer number.
     pub(super) const fn number(&mut self) -> u32 {
         self.next_consumer += 1;
         self.next_consumer - 1
     }
 
-    /// Drops the messages of `consumer` that are in flight or wait for room.
+    /// Drops the in-flight and deferred messages of `consumer`.
     pub(super) fn forget(&mut self, consumer: u32) {
         self.flights.forget(consumer);
         self.held.retain(|(_, other), _| *other != consumer);
@@ -143,7 +143,7 @@ impl Session {
             .map(|(number, _)| *number)
     }
 
-    /// The subscription that a consumer is for. A consumer of `a` may be one of `a.>`.
+    /// The subscription that `consumer` belongs to. A consumer for `a` may belong to a subscription to `a.>`.
     pub(super) fn subscription_of(&self, consumer: u32) -> Option<(&str, &Subscription)> {
         let key = &self.consumers.get(&consumer)?.key;
         let subject = match key.strip_suffix(ABOVE) {
@@ -155,10 +155,10 @@ impl Session {
     }
 }
 
-/// Follows the subject `a` where it belongs to a subscription to `a.>`.
+/// Suffix of the key of subject `a` when it belongs to a subscription to `a.>`.
 pub(super) const ABOVE: &str = " fwc";
 
-/// Subjects that a subscription to `subject` hears, with the key of each.
+/// The subjects that a subscription to `subject` covers, each with its key.
 pub(super) fn parts(subject: &str) -> Vec<(String, String)> {
     let mut parts = vec![(subject.to_owned(), subject.to_owned())];
     let above = natterjack_mqtt::topic::level_above(subject.as_bytes());

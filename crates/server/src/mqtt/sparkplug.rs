@@ -1,4 +1,5 @@
-//! Sparkplug B awareness: birth messages are kept as certificates, and death messages get the time of their delivery.
+//! Sparkplug B awareness: birth messages are retained as certificates, and death messages are stamped with their
+//! delivery time.
 
 use std::borrow::Cow;
 
@@ -8,7 +9,7 @@ use crate::clock;
 
 /// The topic prefix `spBv1.0/` as a subject.
 const NAMESPACE: &[u8] = b"spBv1//0.";
-/// Prefix that makes the subject of a certificate from that of its birth message.
+/// Prefix that turns the subject of a birth message into that of its certificate.
 pub(super) const CERTIFICATES: &[u8] = b"$sparkplug.certificates.";
 /// Number of the protobuf field that holds a payload's timestamp, in milliseconds since 1970.
 const TIMESTAMP: u32 = 1;
@@ -38,7 +39,7 @@ pub(super) fn delivered_payload<'a>(subject: &[u8], payload: &'a [u8]) -> Cow<'a
     with_timestamp(payload, now_ms).map_or(Cow::Borrowed(payload), Cow::Owned)
 }
 
-/// Replaces or appends the timestamp; `None` if the payload is not protobuf up to there.
+/// Replaces or appends the timestamp. Returns `None` if the payload before it is not valid protobuf.
 fn with_timestamp(payload: &[u8], ms: u64) -> Option<Vec<u8>> {
     let (mut rest, mut kept) = (payload, 0);
     while !rest.is_empty() {

@@ -1,4 +1,4 @@
-//! The streams behind MQTT, made when the first client of an account comes.
+//! The JetStream streams behind MQTT, created when the first client of an account connects.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::client::Client;
 use super::domain;
 use super::hub::Hub;
 
-/// Streams in the order in which they are needed, with what nats-server calls them when it cannot have one.
+/// The streams in creation order, each with its description in nats-server's error messages.
 const STREAMS: [(&str, &str); 5] = [
     (SESSIONS, "sessions"),
     (MESSAGES, "messages"),
@@ -19,10 +19,10 @@ const STREAMS: [(&str, &str); 5] = [
     (RETAINED, "retained messages"),
 ];
 
-/// Replicas of a stream, at most, unless the configuration asks for more.
+/// Most replicas of a stream, unless the configuration sets the number.
 const REPLICAS_MAX: usize = 3;
 
-/// Progress in preparing the streams of an account.
+/// Setup state of an account's streams.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     exist: bool,
@@ -56,7 +56,7 @@ fn config(name: &str, replicas: usize, sessions: &str) -> Value {
 }
 
 impl Client {
-    /// Makes the account's streams unless they exist.
+    /// Creates the account's streams unless they exist.
     pub(super) async fn prepare_streams(&mut self, hub: &Arc<Hub>) -> Result<(), String> {
         let mut streams = hub.streams.lock().await;
         if !streams.exist {

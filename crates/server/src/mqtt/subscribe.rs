@@ -1,4 +1,5 @@
-//! SUBSCRIBE and UNSUBSCRIBE. A subscription hears messages with QoS 0 by itself; those with more come by consumers.
+//! Handles SUBSCRIBE and UNSUBSCRIBE. QoS 0 messages arrive through a plain subscription, QoS 1 and 2 messages through
+//! JetStream consumers.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use super::{Subscriber, trace};
 use crate::conn::CloseReason;
 use crate::router::sub::{Sub, Target};
 
-/// The consumers of a clean session that a crash of the server has left behind end after this, nanoseconds.
+/// Default inactive threshold of a clean session's consumers, in nanoseconds. It removes those that a server crash left
+/// behind.
 const ABANDONED_NS: u64 = 300_000_000_000;
 
 impl Client {
@@ -48,8 +50,8 @@ impl Client {
         }
     }
 
-    /// Stores the session if it is another than `before`. Subscriptions of a clean one matter to nobody else, but consumers must
-    /// be found again.
+    /// Stores the session if it differs from `before`. For a clean session only the consumers count, since they must be
+    /// found again for deletion. Returns `false` on failure.
     async fn keep_session(&mut self, before: Option<record::Session>) -> bool {
         let (Some(session), Some(before)) = (&self.session, before) else {
             return false;
@@ -71,7 +73,7 @@ impl Client {
         true
     }
 
-    /// Subscribes to one filter; gives its subject and the QoS it gets, or nothing when it is refused.
+    /// Subscribes to one filter. Returns its subject and the granted QoS, or `None` if it is refused.
     async fn subscribe(&mut self, filter: &Filter<'_>) -> Option<(String, QoS)> {
         let refuse = |client: &Self, why: &str| {
             let (label, filter) = (client.conn.label(), Quoted::new(filter.topic.as_bytes()));
@@ -134,7 +136,8 @@ impl Client {
         Some((subject, qos))
     }
 
-    /// Subscribes to messages with QoS 0 on `subject`, and to all others if `qos` is 0. `false` when the client has no permission.
+    /// Adds or updates the plain subscription to `subject`, which receives QoS 0 messages, and all others too if `qos`
+    /// is 0. Returns `false` if the client lacks permission.
     pub(super) fn listen(&mut self, subject: &str, qos: QoS) -> bool {
         let Some(session) = &mut self.session else {
             return false;
@@ -188,7 +191,7 @@ impl Client {
             && (qos < QoS::ExactlyOnce || allows(record::DELIVER_RELEASE_PREFIX))
     }
 
-    /// Makes the consumers of a subscription, as far as they are not there.
+    /// Creates the missing consumers of a subscription, and attaches to existing ones.
     async fn add_consumers(&mut self, subject: &str, qos: QoS) -> Result<(), String> {
         if qos == QoS::ExactlyOnce {
             self.add_release_consumer()
@@ -227,7 +230,7 @@ impl Client {
         Ok(())
     }
 
-    /// Makes the consumer of releases, which every session with QoS 2 has one of.
+    /// Creates the PUBREL consumer, of which every session with a QoS 2 subscription has one.
     async fn add_release_consumer(&mut self) -> Result<(), Failure> {
         let Some(session) = self
             .session
@@ -284,13 +287,13 @@ impl Client {
         self.api(&what, &request).await
     }
 
-    /// Hears the consumer with `config`, which belongs to the subscription `key`.
+    /// Subscribes to the deliveries of the consumer with `config`, which belongs to the subscription `key`.
     pub(super) fn hear_consumer(&mut self, key: &str, config: &Value) {
         let number = self.session.as_mut().map_or(RELEASES, |session| session.number());
         self.hear(number, key, config);
     }
 
-    /// Hears releases.
+    /// Subscribes to the deliveries of the PUBREL consumer.
     pub(super) fn hear_releases(&mut self, config: &Value) {
         self.hear(RELEASES, "", config);
     }
@@ -326,7 +329,7 @@ impl Client {
         self.guest.send(&out);
     }
 
-    /// Ends the subscription to `subject`, if there is one.
+    /// Removes the subscription to `subject`, if there is one.
     async fn unsubscribe(&mut self, subject: &str) {
         let Some(session) = &mut self.session else { return };
         session.record.subs.remove(subject);
@@ -337,7 +340,7 @@ impl Client {
         self.end_consumers(subject).await;
     }
 
-    /// Ends the consumers of a subscription. Their messages in flight are not sent again.
+    /// Deletes the consumers of a subscription. Their in-flight messages are not redelivered.
     async fn end_consumers(&mut self, subject: &str) {
         for (_, key) in parts(subject) {
             let Some(session) = &mut self.session else { return };
@@ -361,7 +364,8 @@ impl Client {
         }
     }
 
-    /// Resumes the subscriptions of a stored session. Those that the client is not allowed stay in it, and keep their messages.
+    /// Resumes the subscriptions of a stored session. Those that the client lacks permission for stay in the record,
+    /// and keep their messages.
     pub(super) async fn resume(&mut self) {
         let Some(session) = &self.session else { return };
         let record = session.record.clone();
@@ -385,7 +389,7 @@ impl Client {
         self.keep_session(Some(record)).await;
     }
 
-    /// Silences the consumers of subscriptions that a new configuration does not permit.
+    /// Detaches from the consumers of subscriptions that a reload has revoked.
     pub(super) fn review_consumers(&mut self) {
         let Some(session) = &mut self.session else { return };
         let is_gone = |sub: &Arc<Sub>| sub.closed.load(std::sync::atomic::Ordering::Relaxed);

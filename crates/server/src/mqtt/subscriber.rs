@@ -1,4 +1,4 @@
-//! A subscription as the router sees it: turns messages into packets with QoS 0, in the publisher's task.
+//! The router's view of an MQTT subscription: encodes messages as QoS 0 PUBLISH packets, in the publisher's task.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ fn stored_qos(message: &Routed<'_>) -> Option<QoS> {
     (qos > QoS::AtMostOnce).then_some(qos)
 }
 
-/// Stores a message with QoS 1 or 2 that a service import brings into the account of `lane` on `subject`, for the sessions there.
+/// Stores a QoS 1 or 2 message that a service import brings into the account of `dispatcher` on `subject`, for that
+/// account's sessions.
 pub(crate) fn store_imported(lane: &mut Lane, subject: &[u8], message: &Routed<'_>) {
     let Some(qos) = stored_qos(message) else { return };
     if message.subject.starts_with(record::OWN_PREFIX) || lane.trace.as_ref().is_some_and(|trace| trace.only)
@@ -43,10 +44,9 @@ pub(crate) fn store_imported(lane: &mut Lane, subject: &[u8], message: &Routed<'
     });
 }
 
-/// A client that speaks MQTT, and the QoS of its subscription.
+/// An MQTT client and the QoS of its subscription.
 #[derive(Debug)]
 pub(crate) struct Subscriber {
-    /// The client.
     pub(crate) conn: Arc<Conn>,
     qos: AtomicU8,
 }
@@ -59,12 +59,12 @@ impl Subscriber {
         }
     }
 
-    /// Goes on with another QoS.
     pub(super) fn set_qos(&self, qos: QoS) {
         self.qos.store(qos.number(), Ordering::Relaxed);
     }
 
-    /// Whether the message comes by the subscription's consumer. One of a stream import does not: only the exporter stores it.
+    /// Whether the subscription's consumer delivers the message. That is not so for a stream import, since only the
+    /// exporting account stores the message.
     fn comes_by_consumer(&self, message: &Routed<'_>, lane: &Lane) -> bool {
         self.qos.load(Ordering::Relaxed) > 0
             && stored_qos(message).is_some()

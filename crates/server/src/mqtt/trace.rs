@@ -1,4 +1,4 @@
-//! Log lines about packets, worded as nats-server's. Texts are made only when traffic is logged.
+//! Trace logging of packets, worded as in nats-server. The texts are formatted only when tracing is on.
 
 use natterjack_mqtt::encode::Delivery;
 use natterjack_mqtt::{Connect, Filter, Publish, topic};
@@ -6,14 +6,14 @@ use natterjack_mqtt::{Connect, Filter, Publish, topic};
 use crate::conn::Conn;
 use crate::log;
 
-/// Logs a packet of the client that `text` describes.
+/// Traces a received packet, which `text` describes.
 pub(super) fn received(conn: &Conn, text: impl FnOnce() -> String) {
     if log::traces() {
         tracing::trace!("{} - <<- [{}]", conn.label(), text());
     }
 }
 
-/// Logs a packet for the client that `text` describes.
+/// Traces a sent packet, which `text` describes.
 pub(super) fn sent(conn: &Conn, text: impl FnOnce() -> String) {
     if log::traces() {
         tracing::trace!("{} - ->> [{}]", conn.label(), text());
@@ -24,7 +24,7 @@ pub(super) fn connack(conn: &Conn, session_present: bool, code: u8) {
     sent(conn, || format!("CONNACK sp={session_present} rc={code}"));
 }
 
-/// A CONNECT without its password.
+/// Formats a CONNECT, with the password masked.
 pub(super) fn connect(id: &str, connect: &Connect<'_>) -> String {
     let mut text = format!("CONNECT clientID={id}");
     if connect.keep_alive_s > 0 {
@@ -47,7 +47,7 @@ pub(super) fn connect(id: &str, connect: &Connect<'_>) -> String {
     text
 }
 
-/// A message from the client.
+/// Traces a received PUBLISH.
 pub(super) fn publish(conn: &Conn, publish: &Publish<'_>) {
     if !log::traces() {
         return;
@@ -65,7 +65,7 @@ pub(super) fn publish(conn: &Conn, publish: &Publish<'_>) {
     }
 }
 
-/// A message for the client.
+/// Traces a sent PUBLISH.
 pub(super) fn published(conn: &Conn, topic: &[u8], how: Delivery, size: usize) {
     sent(conn, || message(topic, how, size));
 }

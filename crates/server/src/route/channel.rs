@@ -1,4 +1,4 @@
-//! Raft channels within a cluster: they are opened and admitted as routes are.
+//! Raft channels within a cluster. They use the handshake and authentication of routes.
 
 use std::io;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use crate::peers::{Identity, Path, legacy};
 use crate::server::Server;
 use crate::server_link::{Refused, ServerLink};
 
-/// Longest wait for the route of a server whose channel has overtaken it.
+/// How long a raft channel that arrives first waits for the route from the same server.
 const ROUTE_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Asks for a channel on `stream` with the TLS and the credentials of a route to `url`. Returns the other server's INFO.
+/// Requests a raft channel on `stream`, with the TLS and the credentials of a route to `url`. Returns the remote
+/// server's INFO.
 ///
 /// # Errors
 /// The handshake fails.
@@ -62,7 +63,7 @@ pub(crate) async fn request(
 }
 
 impl Task {
-    /// Tells JetStream of the server that sent `info` in a route's handshake, and how to reach it.
+    /// Registers the server that sent `info` in a route handshake as a raft peer, with the paths to reach it.
     pub(super) fn introduce_peer(&self, info: &RouteInfo) {
         let Some(peers) = self.server.peers.get().filter(|_| !info.nj_raft.is_empty()) else {
             return;
@@ -89,8 +90,8 @@ impl Task {
         peers.met(&info.server_name, paths);
     }
 
-    /// Serves the channel that `connect` asked for, after its login. The server must have a route as well, so that it has passed all
-    /// checks of one.
+    /// Serves the raft channel that the authenticated `connect` requested. The remote server must also have a route,
+    /// which shows that it has passed all route checks.
     pub(super) async fn serve_channel(&mut self, connect: RouteConnect) -> Result<(), Refused> {
         let refused = |text| Refused::saying(text, CloseReason::ProtocolViolation);
         let peers = self

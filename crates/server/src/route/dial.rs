@@ -1,5 +1,4 @@
-//! Opens routes: accepts other servers, and connects to configured and announced ones until every slot of the pool is
-//! filled.
+//! Opens routes: accepts other servers, and dials configured and gossiped ones until every slot of the pool is filled.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -37,19 +36,19 @@ const JITTER_MS: u64 = 100;
 /// Longest delay with `connect_backoff`.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// Reason for a connection.
+/// How this server learned of a route URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Why {
-    /// The server is configured, and is tried forever.
+    /// From the configuration. The URL is retried forever.
     Configured,
-    /// Another server announced it.
+    /// From another server's gossip.
     Gossip {
-        /// Its id.
+        /// Id of the gossiped server.
         id: String,
     },
 }
 
-/// Accepts other servers until this one ends.
+/// Accepts route connections until shutdown.
 pub(crate) async fn accept(server: Arc<Server>, cluster: Arc<Cluster>, mut listener: Listener) {
     loop {
         let Incoming { stream, address, .. } = listener.next().await;
@@ -66,7 +65,7 @@ pub(crate) async fn accept(server: Arc<Server>, cluster: Arc<Cluster>, mut liste
     }
 }
 
-/// Serves a server that has connected, by a route or for JetStream.
+/// Serves an accepted connection, which is a route or a raft channel.
 async fn admit(server: Arc<Server>, cluster: Arc<Cluster>, arrival: Arrival) {
     let begun = cluster.begin_handshake();
     let mut info = Vec::new();
@@ -84,7 +83,7 @@ async fn admit(server: Arc<Server>, cluster: Arc<Cluster>, arrival: Arrival) {
     }
 }
 
-/// Connects to an announced server, unless there is a connection.
+/// Dials a gossiped server, unless it is already connected or being dialled.
 pub(super) fn discover(server: &Arc<Server>, cluster: &Arc<Cluster>, info: &RouteInfo) {
     let Some(url) = RouteUrl::parse(&info.ip) else {
         return;
@@ -102,7 +101,7 @@ pub(super) fn discover(server: &Arc<Server>, cluster: &Arc<Cluster>, info: &Rout
     });
 }
 
-/// The servers that one URL has led to. A name may stand for several.
+/// The servers reached through one URL. A host name may resolve to several.
 #[derive(Debug, Default)]
 struct Targets {
     /// Server ids by the address that was dialled.
@@ -128,7 +127,7 @@ impl Targets {
         let is_stale = self.resolved_at.is_none_or(|at| at.elapsed() >= RESOLVE_INTERVAL);
         let is_due = connected().next().is_none() || (dial::is_name(&url.host) && is_stale);
         match why {
-            // An announced server may have been replaced by another one at its address.
+            // A gossiped server may have been replaced by another one at the same address.
             Why::Gossip { id } if connected().next().is_none() => Some((members.missing(id)?, None)),
             Why::Gossip { .. } => None,
             Why::Configured => is_due.then_some((Slot::Pool(0), None)),
@@ -158,7 +157,7 @@ impl Targets {
         tracing::debug!("Trying to connect to route on {}", url.address());
         let stream = dial::connect_any(addresses, CONNECT_TIMEOUT).await;
         if let Some(address) = pinned.filter(|_| stream.is_err()) {
-            // The name may lead elsewhere by now.
+            // The name may resolve to other addresses by now.
             self.ids.remove(&address);
         }
         stream.map(Some)
@@ -185,7 +184,7 @@ impl Targets {
 }
 
 impl Cluster {
-    /// Whether the configured route `url` leads only to connected servers that hold no replicas.
+    /// Whether all servers behind the configured route `url` are connected and cannot hold JetStream replicas.
     pub(crate) fn lacks_jetstream(&self, url: &RouteUrl) -> bool {
         let ids = self.reached.lock().get(&url.address()).cloned();
         let members = self.members.lock();
@@ -197,8 +196,8 @@ impl Cluster {
     }
 }
 
-/// Keeps all connections to the servers at `url`. Ends if that is this server's IP address, or an announced server that
-/// is gone. A configured name is tried forever, since its addresses may change.
+/// Maintains all routes to the servers at `url`. Returns if `url` is this server's own IP address, or belongs to a
+/// gossiped server that is gone. A configured host name is retried forever, since its addresses may change.
 pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteUrl, why: Why) {
     let is_configured = why == Why::Configured;
     let mut targets = Targets::default();
@@ -225,7 +224,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
         match reached {
             Ok(None | Some((_, Reached::Oneself))) if !is_configured || !dial::is_name(&url.host) => return,
             Ok(None) => (failed, pause) = (0, OWN_NAME_PAUSE),
-            // Reached through NAT or a load balancer. Each such attempt is logged, so they become rare.
+            // This server reached itself through NAT or a load balancer. Each such attempt is logged, so back off.
             Ok(Some((_, Reached::Oneself))) => pause = backoff(failed),
             Ok(Some((address, Reached::Ready(id) | Reached::Known(id)))) => {
                 targets.record(&cluster, address, id);
@@ -237,14 +236,15 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
                 continue;
             }
             Ok(Some((_, Reached::Lost))) => {
-                // The server is there: a reload on either side ends handshakes.
+                // The server is online, so retry: a reload on either side aborts handshakes.
                 retries = retries.max(1);
-                // The other server may have closed it in favour of its own, which is then there at once or not at all.
+                // The remote server may have closed this route in favour of its own, which then exists at once or not
+                // at all.
                 if failed == 1 {
                     pause = Duration::ZERO;
                 }
             }
-            // Further addresses of a name need not have a server, as with `localhost` and IPv6.
+            // Not every address of a name needs to have a server, as with `localhost` and IPv6.
             Err(_) if pinned.is_none() && !targets.connected(&cluster).is_empty() => failed = 0,
             Err(error)
                 if server
@@ -267,7 +267,7 @@ pub(super) async fn keep(server: Arc<Server>, cluster: Arc<Cluster>, url: RouteU
             pause = backoff(failed);
         }
         pause += Duration::from_millis(rand::random::<u64>() % JITTER_MS);
-        // A connection from that server ends the wait.
+        // A route from that server cuts the delay short.
         let _either = timeout(pause, cluster.changed.notified()).await;
     }
 }

@@ -1,4 +1,17 @@
-//! The handshake of a route: both servers identify themselves and agree on what the connection carries.
+//! The route handshake, in which both servers identify themselves and agree on the accounts that the connection
+//! carries.
+//!
+//! 1. TLS, if configured.
+//! 2. The accepting server sends INFO. The dialling server sends CONNECT, and is authenticated. A CONNECT with
+//!    `nj_raft_name` turns the connection into a raft channel.
+//! 3. If both want compression, the dialling server sends INFO as its last uncompressed line, and the accepting server
+//!    repeats its own INFO compressed.
+//! 4. The dialling server sends an INFO that names the pool slot. Each side registers the route, sends its interest,
+//!    and sends a PING. The PONG tells the dialling side that the route was accepted.
+//!
+//! Two servers have at most one route per slot. If two Natterjack servers dial each other at the same time, the route
+//! dialled by the server with the lower id wins. Nothing is stored: interest is dropped with the route, and sent again
+//! after a reconnect.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -70,8 +83,8 @@ impl Task {
         self.link.flush();
     }
 
-    /// Reads and checks the CONNECT of a server that has connected. No other operation may come before it. Returns the CONNECT if
-    /// it asks for a raft channel.
+    /// Reads and authenticates the CONNECT of an accepted connection, which no other operation may precede. Returns the
+    /// CONNECT if it requests a raft channel.
     pub(super) async fn await_login(&mut self) -> Result<Option<RouteConnect>, Refused> {
         let Origin::Accepted { counted, .. } = &mut self.origin else {
             return Ok(None);
@@ -98,7 +111,7 @@ impl Task {
         }
     }
 
-    /// Handles a CONNECT of a server that was dialled, or has logged in already.
+    /// Handles a CONNECT from a server that was dialled, or is already authenticated.
     pub(super) fn on_connect(&self, json: &[u8]) -> Result<(), Refused> {
         self.check_cluster(&parse_connect(json)?)
     }
@@ -240,7 +253,8 @@ impl Task {
         Ok(())
     }
 
-    /// The refusal of a route that the cluster does not take.
+    /// Handles a route that [`Members`](super::members::Members) or a reload has rejected, and returns its close
+    /// reason.
     fn refuse_surplus(&mut self, surplus: Surplus, info: &RouteInfo) -> Refused {
         Refused::silently(match surplus {
             Surplus::Duplicate => {
@@ -249,7 +263,7 @@ impl Task {
             }
             Surplus::Outdated => CloseReason::ClientClosed,
             Surplus::SameName => {
-                // If the server's machine has restarted, a write makes it reset the old routes.
+                // If the remote machine has restarted, a write makes it reset the stale routes.
                 let routes = self.cluster.routes();
                 for old in routes.iter().filter(|old| old.remote_name == info.server_name) {
                     say(&old.conn, encode::PING);

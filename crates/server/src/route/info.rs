@@ -1,4 +1,4 @@
-//! The INFO lines of routes: this server's own, and those that introduce a third server.
+//! The INFO lines of routes: this server's own, and gossip about other servers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use crate::server_link::{announced, say};
 const PROTOCOL: i32 = 3;
 
 impl Cluster {
-    /// This server's INFO for another one, which reaches it at `local`. The caller names `pool_size`, since a handshake
-    /// keeps to one size during a reload.
+    /// This server's INFO; `local` is its end of the connection. The caller passes `pool_size`, since a handshake must
+    /// use one size throughout, even during a reload.
     pub(super) fn info(&self, server: &Server, local: Option<SocketAddr>, pool_size: usize) -> RouteInfo {
         let mut info = RouteInfo::new(server.id.clone(), server.name.clone());
         let (name, options) = (self.name.lock().clone(), self.current());
@@ -28,7 +28,7 @@ impl Cluster {
         info.proto = PROTOCOL;
         let listening = self.listening.get();
         let host = |ip: IpAddr| match local {
-            // A server that listens on all addresses announces the one that was used.
+            // A server that listens on a wildcard address advertises the address of this connection.
             Some(local) if ip.is_unspecified() => local.ip().to_string(),
             _ => ip.to_string(),
         };
@@ -39,7 +39,7 @@ impl Cluster {
                 info.port = advertised.port;
             }
             info.host = advertised.host;
-            // Without it, nats-server tells other servers the address that the route comes from.
+            // Without `ip`, nats-server gossips the source address of the route.
             info.ip = route_url(&info.host, info.port);
         }
         info.nj_first = true;
@@ -79,8 +79,8 @@ fn route_url(host: &str, port: u16) -> String {
     format!("nats-route://{}/", listen::join(host, port))
 }
 
-/// Announces the server of `info`, which `route` connected, to all others, so that they connect to it too: for
-/// `account` alone, unless that is empty.
+/// Gossips the server of `info`, which has connected over `route`, to all other servers so that they dial it too. A
+/// non-empty `account` limits that to the account's dedicated route.
 pub(super) fn gossip(members: &Members<Arc<Route>>, info: &RouteInfo, route: &Route, account: &str) {
     let mut told = info.clone();
     told.nonce.clear();

@@ -14,9 +14,9 @@ use crate::callout;
 use crate::router::across::Across;
 use crate::router::sub::{Sub, Target};
 
-/// Prefix of requests to a single server.
+/// Prefix of system subjects, whose services are local to a server by default.
 const OF_SERVER: &[u8] = b"$SYS.";
-/// Requests that every server answers for itself, and reports that every server takes.
+/// System requests that every server answers for itself, and events that every server receives.
 const ANSWERED_BY_ALL: [&[u8]; 5] = [
     b"$SYS.SERVER.",
     b"$SYS.REQ.SERVER.",
@@ -25,12 +25,12 @@ const ANSWERED_BY_ALL: [&[u8]; 5] = [
     b"$SYS.ACCOUNT.",
 ];
 
-/// Numbers of listeners by `subject` or `subject queue`.
+/// Subscription counts by `subject` or `subject queue`.
 #[derive(Debug, Default)]
 pub(crate) struct Counts(HashMap<Box<[u8]>, usize>);
 
 impl Counts {
-    /// Changes how many listen to `line`; gives how many did, and how many do.
+    /// Applies `change` to the count of `key`. Returns the count before and after.
     pub(crate) fn change(&mut self, line: &[u8], change: impl FnOnce(usize) -> usize) -> (usize, usize) {
         let before = self.0.get(line).copied().unwrap_or(0);
         let after = change(before);
@@ -44,7 +44,7 @@ impl Counts {
         (before, after)
     }
 
-    /// The lines that somebody listens to.
+    /// The keys that have subscribers.
     pub(crate) fn lines(&self) -> impl Iterator<Item = &[u8]> {
         self.0.keys().map(|line| &**line)
     }
@@ -68,7 +68,7 @@ pub(crate) struct Interest {
     state: Mutex<State>,
 }
 
-/// The key of a listener, as [`Route::announce`] takes it apart.
+/// The interest key of `sub` in the form that [`Route::announce`] expects, with the origin cluster of a leaf node.
 fn key(sub: &Sub) -> Box<[u8]> {
     match &sub.target {
         Target::Leaf(remote) => {
@@ -79,7 +79,7 @@ fn key(sub: &Sub) -> Box<[u8]> {
     }
 }
 
-/// `subject` or `subject queue`: subjects have no blanks.
+/// Returns `subject` or `subject queue`, which is unambiguous since subjects contain no spaces.
 pub(crate) fn line(sub: &Sub) -> Box<[u8]> {
     match &sub.queue {
         None => sub.subject.clone(),
@@ -87,15 +87,15 @@ pub(crate) fn line(sub: &Sub) -> Box<[u8]> {
     }
 }
 
-/// Whether other servers learn of `sub`, a subscription on this server.
+/// Whether the local subscription `sub` is announced to other servers.
 pub(crate) fn concerns_others(sub: &Sub, is_system: bool) -> bool {
     match &sub.target {
         // The servers of a cluster that is itself a leaf node each have a connection to the hub.
         Target::Leaf(remote) => !remote.leaf.is_spoke,
         Target::Client(_) | Target::Mqtt(_) | Target::Across(Across::Answer) => true,
-        // Streams and their API are there for the clients of all servers.
+        // Streams and their API serve the clients of all servers.
         Target::Service(_) if !sub.subject.starts_with(OF_SERVER) => true,
-        // A service that decides about logins may be a client of another server.
+        // The auth callout service may be a client of another server.
         Target::Service(_) if sub.subject.starts_with(callout::INBOX.as_bytes()) => true,
         Target::Service(_) => {
             is_system
@@ -104,13 +104,12 @@ pub(crate) fn concerns_others(sub: &Sub, is_system: bool) -> bool {
                     .any(|prefix| sub.subject.starts_with(prefix))
         }
         Target::Across(Across::Stream(imported)) => concerns_others(&imported.sub, is_system),
-        // Each server sends requests to other accounts itself.
+        // Each server handles service imports itself.
         Target::Route(_) | Target::Gateway(_) | Target::Across(Across::Request(_)) => false,
     }
 }
 
 impl Interest {
-    /// Nobody listens yet.
     pub(crate) fn new(account: &Arc<str>, is_system: bool, permissions: &Arc<ArcSwap<Permissions>>) -> Self {
         Self {
             account: Arc::clone(account),
@@ -120,7 +119,7 @@ impl Interest {
         }
     }
 
-    /// Whether other servers may learn of listeners to `key`.
+    /// Whether the route permissions allow announcing `key`.
     fn is_announced(&self, key: &[u8]) -> bool {
         let line = key.rsplit(|byte| *byte == BEHIND).next().unwrap_or_default();
         let subject = line.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -134,12 +133,12 @@ impl Interest {
         .is_allowed()
     }
 
-    /// Somebody on this server has subscribed.
+    /// Adds a local subscription.
     pub(crate) fn joined(&self, sub: &Sub) {
         self.change(sub, |count| count + 1);
     }
 
-    /// A subscription on this server has ended.
+    /// Removes a local subscription.
     pub(crate) fn left(&self, sub: &Sub) {
         self.change(sub, |count| count.saturating_sub(1));
     }
@@ -165,14 +164,14 @@ impl Interest {
         }
     }
 
-    /// Tells `route` everything, and from now on every change.
+    /// Sends the account's complete interest over `route`, and every later change.
     pub(crate) fn attach(&self, route: &Arc<Route>) {
         let mut state = self.state.lock();
         self.announce_all(&state.counts, route);
         state.routes.push(Arc::clone(route));
     }
 
-    /// Sends the server `id` all interest again.
+    /// Sends the complete interest to the server `id` again.
     pub(super) fn repeat(&self, id: &str) {
         let state = self.state.lock();
         for route in state.routes.iter().filter(|route| route.remote_id == id) {
@@ -186,13 +185,13 @@ impl Interest {
         }
     }
 
-    /// The connection to the server that other clusters call `hash`.
+    /// The route to the server whose hash in gateway reply subjects is `hash`.
     pub(crate) fn route_to(&self, hash: &[u8]) -> Option<Arc<Route>> {
         let state = self.state.lock();
         state.routes.iter().find(|route| *route.hash == *hash).cloned()
     }
 
-    /// Tells `route` nothing any more.
+    /// Stops announcing interest over `route`.
     pub(crate) fn detach(&self, route: &Arc<Route>) {
         self.state.lock().routes.retain(|held| !Arc::ptr_eq(held, route));
     }

@@ -1,4 +1,4 @@
-//! A route for senders of messages.
+//! The shared handle of a route, through which other tasks send messages.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -13,7 +13,7 @@ use crate::conn::write::Queued;
 use crate::router::message::{Routed, Via};
 use crate::server_link::{self, say};
 
-/// Separates the cluster of a leaf node and the subject in keys of interest.
+/// Separates a leaf node's cluster from the subject in interest keys.
 pub(super) const BEHIND: u8 = b'\n';
 
 /// A route after its handshake.
@@ -23,7 +23,7 @@ pub(crate) struct Route {
     pub(crate) conn: Arc<Conn>,
     /// The other server's id.
     pub(crate) remote_id: String,
-    /// Hash of the id in replies between clusters.
+    /// Hash of `remote_id`, as used in gateway reply subjects.
     pub(crate) hash: Box<[u8]>,
     /// The other server's name.
     pub(crate) remote_name: String,
@@ -39,14 +39,14 @@ pub(crate) struct Route {
     pub(super) permissions: Option<Arc<Permissions>>,
 }
 
-/// Subscription of another server.
+/// A subscription of another server.
 #[derive(Debug)]
 pub(crate) struct RemoteSub {
-    /// Its connection.
+    /// The route that carries its messages.
     pub(crate) route: Arc<Route>,
-    /// Members of the queue group there.
+    /// Number of queue group members on the remote server.
     pub(crate) weight: AtomicUsize,
-    /// Cluster of the leaf node with the subscriber, if it is behind one: then it is chosen last in a queue group.
+    /// Cluster of the leaf node that the subscriber is behind, if any. Such a queue group member is chosen last.
     pub(crate) origin: Option<Box<[u8]>>,
 }
 
@@ -69,13 +69,13 @@ impl Route {
         permissions.is_none() || decide(Party::Route, permissions, action, subject, queue).is_allowed()
     }
 
-    /// The account in protocol lines; omitted on a dedicated connection.
+    /// The account argument of protocol lines, which a dedicated route omits.
     fn named<'a>(&self, account: &'a str) -> Option<&'a [u8]> {
         (!matches!(self.slot, Slot::Account(_))).then_some(account.as_bytes())
     }
 
-    /// Announces the number of subscribers of `key`, which is `subject` or `subject queue`; for those at a leaf node
-    /// prefixed by its cluster and [`BEHIND`].
+    /// Sends RS+ or RS- for `key`, which is `subject` or `subject queue`. For subscribers behind a leaf node, `key`
+    /// starts with the leaf node's cluster and [`ORIGIN_SEPARATOR`].
     pub(super) fn announce(&self, account: &str, key: &[u8], count: usize) {
         let mut line = Vec::with_capacity(key.len() + account.len() + 16);
         let account = self.named(account);
@@ -98,7 +98,7 @@ impl Route {
         say(&self.conn, &line);
     }
 
-    /// Queues `message` as [`server_link::pass_on`] does, and names the leaf node that it came from.
+    /// Queues `message` as [`server_link::forward`] does, with the cluster of the leaf node that it came from.
     pub(crate) fn pass_on(
         &self,
         account: &str,

@@ -1,18 +1,18 @@
-//! Connected servers of the cluster, their connections, and the accounts that each carries. Rules only, for any type of
-//! connection.
+//! The connected servers of the cluster, their route pools, and the accounts that each route carries. No I/O: the
+//! connection type is generic.
 
 use std::collections::BTreeMap;
 
 use natterjack_proto::route::RouteInfo;
 
-/// Purpose of one connection between two servers.
+/// The accounts that a route carries.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Slot {
     /// All accounts, because one of the servers has no pool.
     Every,
     /// Accounts whose names hash to this slot of the pool.
     Pool(usize),
-    /// One account.
+    /// One account with a dedicated route.
     Account(Box<str>),
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Remote<R> {
     routes: BTreeMap<Slot, R>,
 }
 
-/// Why a connection is closed as surplus.
+/// Why a new route is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Surplus {
     /// Its slot has a connection already.
@@ -37,12 +37,12 @@ pub(crate) enum Surplus {
     Outdated,
 }
 
-/// Outcome of a new connection.
+/// The result of adding a route.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Added<R> {
-    /// Whether it is the first to its server.
+    /// Whether it is the first route to its server.
     pub(crate) is_first: bool,
-    /// Connections to close: the one whose slot it took, or all those of a pool of another size.
+    /// Routes to close: the previous one in the slot, or all routes of a pool whose size has changed.
     pub(crate) replaces: Vec<R>,
 }
 
@@ -70,7 +70,6 @@ pub(crate) fn agreed(ours: usize, theirs: i64) -> usize {
 }
 
 impl<R: Clone> Members<R> {
-    /// No servers yet.
     pub(crate) const fn new(dedicated: Vec<Box<str>>) -> Self {
         Self {
             remotes: BTreeMap::new(),
@@ -83,7 +82,8 @@ impl<R: Clone> Members<R> {
         self.dedicated = dedicated;
     }
 
-    /// Adds a connection to the server of `info`. It takes its slot from one that `yields`.
+    /// Adds a route to the server of `info`. If the slot is taken, the existing route is replaced only if
+    /// `should_replace` returns `true` for it.
     pub(crate) fn add(
         &mut self,
         info: &RouteInfo,
@@ -96,7 +96,7 @@ impl<R: Clone> Members<R> {
             remote.info.nj_accounts.clone_from(&info.nj_accounts);
             let mut replaces = Vec::new();
             if remote.pool != pool {
-                // A reload changed the size, and accounts now fall on other slots.
+                // A reload changed the pool size, so accounts now hash to other slots.
                 remote.pool = pool;
                 replaces.extend(std::mem::take(&mut remote.routes).into_values());
             }
@@ -126,8 +126,8 @@ impl<R: Clone> Members<R> {
         })
     }
 
-    /// Removes the connection that `is_it` finds in its slot, unless another has taken that. Returns whether it was the
-    /// last to its server.
+    /// Removes the route in `slot` if `is_same` returns `true` for it, since a newer route may have taken the slot.
+    /// Returns whether it was the last route to its server.
     pub(crate) fn remove(&mut self, id: &str, slot: &Slot, is_it: impl FnOnce(&R) -> bool) -> bool {
         let Some(remote) = self.remotes.get_mut(id) else {
             return false;
@@ -188,7 +188,7 @@ impl<R: Clone> Members<R> {
         remote.is_some_and(|remote| self.slot(remote, account) == *slot)
     }
 
-    /// The next missing connection to the server `id`; `None` if it has all.
+    /// The next empty slot of the server `id`; `None` if its pool is complete.
     pub(crate) fn missing(&self, id: &str) -> Option<Slot> {
         let Some(remote) = self.remotes.get(id) else {
             return Some(Slot::Pool(0));
@@ -197,7 +197,7 @@ impl<R: Clone> Members<R> {
             return None;
         }
         let dedicated = self.dedicated.iter().cloned().map(Slot::Account);
-        // The other server may never connect to this one, and announces these accounts on no other connection.
+        // The remote server may never dial this one, and announces its dedicated accounts on no other route.
         let theirs = remote.info.nj_accounts.iter();
         let theirs = theirs.map(|name| Slot::Account(name.as_str().into()));
         let mut wanted = (0..remote.pool).map(Slot::Pool).chain(dedicated).chain(theirs);
@@ -206,7 +206,6 @@ impl<R: Clone> Members<R> {
 }
 
 impl<R> Remote<R> {
-    /// Its connections.
     pub(crate) fn routes(&self) -> impl Iterator<Item = &R> {
         self.routes.values()
     }
@@ -220,7 +219,7 @@ mod tests {
         RouteInfo::new(id, format!("name-{id}"))
     }
 
-    /// Adds a connection beside which no other stays.
+    /// Adds a route that must replace no other. Returns whether it is the first to its server.
     fn add(
         members: &mut Members<u32>,
         id: &str,
@@ -239,7 +238,7 @@ mod tests {
 
     #[test]
     fn accounts_fall_on_the_places_that_nats_server_gives_them() {
-        // Seen with a pool of three: account X on the last connection.
+        // Observed with nats-server and a pool of three: account X uses the last route.
         assert_eq!(hash("X") % 3, 2);
         let mut members = members();
         for (route, slot) in (0..).zip([

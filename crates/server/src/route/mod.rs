@@ -1,9 +1,9 @@
-//! Routes: connections to the other servers of the cluster. Servers exchange interest and forward messages to
-//! interested ones; a message from a route only goes to this server's clients.
+//! Routes: connections to the other servers of the cluster. Servers exchange interest, and forward each message to the
+//! servers with interest in it. A message received over a route is never forwarded over another route.
 //!
 //! ```text
-//!   Account::subscribe ─▶ Interest ─▶ RS+ over the Route that carries the account ─▶ Sub with Target::Route over there
-//!   Lane::route ─▶ Target::Route ─▶ Route::pass_on ─▶ RMSG ─▶ task ─▶ Lane::route, without routes
+//!   Account::subscribe ─▶ Interest ─▶ RS+ over the account's Route ─▶ Sub with Target::Route on the remote server
+//!   Dispatcher::route ─▶ Target::Route ─▶ Route::forward ─▶ RMSG ─▶ task ─▶ the remote server's Dispatcher
 //! ```
 
 pub(crate) mod channel;
@@ -45,12 +45,12 @@ use members::{Added, Members, Slot, Surplus};
 
 pub(crate) use dial::accept;
 
-/// Most URLs kept for one server's clients.
+/// Most URLs advertised to clients.
 const CONNECT_URLS_MAX: usize = 1024;
-/// Age up to which a connection counts as made at the same time as another, nanoseconds.
+/// Age below which a route counts as dialled at the same time as a new one, in nanoseconds.
 const CROSSING_NS: i64 = 5_000_000_000;
 
-/// The cluster's name, and whether a configured name replaces it.
+/// The cluster's name, and whether it was generated, in which case a configured name replaces it.
 #[derive(Debug, Clone)]
 struct Name {
     text: String,
@@ -81,13 +81,14 @@ impl Live {
 /// The cluster's settings at the start of a handshake.
 #[derive(Debug, Clone, Copy)]
 struct Begun {
-    /// [`Cluster::reconnects`] then. A later value refuses the route, which a reload would have closed.
+    /// The value of [`Cluster::generation`]. If that has changed, a reload would have closed the route, so it is
+    /// rejected.
     reconnects: u64,
     /// This server's pool size for the whole handshake: both sides must agree, even during a reload.
     pool_size: usize,
 }
 
-/// All accounts with a connection of their own.
+/// The accounts with a dedicated route.
 fn dedicated(server: &Server, options: &cluster::Cluster) -> Vec<Box<str>> {
     let has_system = !server.options.no_system_account || !server.options.system_account.is_empty();
     let mut names: Vec<Box<str>> = Vec::from_iter(has_system.then(|| server.system_account().into()));
@@ -114,7 +115,7 @@ pub(crate) struct Cluster {
     members: Mutex<Members<Arc<Route>>>,
     /// Reloadable settings.
     live: ArcSwap<Live>,
-    /// Number of times that a reload has closed routes; counted before it lists them.
+    /// Number of reloads that have closed routes. Incremented before the reload lists the routes to close.
     reconnects: AtomicU64,
     /// Changes when a generated name is replaced.
     pub(crate) renamed: watch::Sender<()>,
@@ -122,13 +123,14 @@ pub(crate) struct Cluster {
     permissions: Arc<ArcSwap<Permissions>>,
     /// Address of the route listener.
     pub(crate) listening: OnceLock<SocketAddr>,
-    /// Whether clients know of other servers. They ignore an empty list, so this server lists itself from then on.
+    /// Whether clients have been told of other servers. They ignore an empty list, so this server lists itself from
+    /// then on.
     has_advertised: AtomicBool,
-    /// Ids of servers found by gossip, to which this server connects.
+    /// Ids of the gossiped servers for which a reconnect loop runs.
     pursued: Mutex<HashSet<String>>,
-    /// Ids of the servers that each configured route has led to, by its host and port.
+    /// Ids of the servers reached through each configured route, by its host and port.
     reached: Mutex<BTreeMap<String, Vec<String>>>,
-    /// Wakes the tasks that keep connections.
+    /// Wakes the reconnect loops.
     changed: Notify,
     /// TLS between the servers.
     pub(crate) tls: ArcSwapOption<Endpoint>,
@@ -143,7 +145,7 @@ impl Cluster {
     }
 }
 
-/// Makes `server` a member of the cluster in `options`. To be called before anybody subscribes.
+/// Sets up the cluster of `server` from `options`. Call it before the first subscription.
 pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpoint>) {
     let name = Name {
         is_dynamic: options.name.is_empty(),
@@ -175,10 +177,10 @@ pub(crate) fn join(server: &Server, options: cluster::Cluster, tls: Option<Endpo
     let _first = server.cluster.set(cluster);
 }
 
-/// Listens for other servers and connects to configured ones.
+/// Starts the route listener and dials the configured routes.
 ///
 /// # Errors
-/// A text for the log.
+/// Returns the message to log if the listener cannot bind.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let Some(cluster) = server.cluster.get() else {
         return Ok(());
@@ -206,7 +208,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     Ok(())
 }
 
-/// Replaces the TLS settings of routes. Other `pinned_certs` apply to open legacy raft connections too.
+/// Replaces the TLS settings of routes. A change of `pinned_certs` also closes open legacy raft connections.
 pub(crate) fn reload_tls(server: &Server, cluster: &Cluster, tls: Option<Endpoint>) {
     let tls = tls.map(Arc::new);
     let before = cluster.tls.swap(tls.clone());
@@ -253,7 +255,7 @@ pub(crate) fn reload(server: &Arc<Server>, cluster: &Arc<Cluster>, fresh: &clust
         let (server, cluster) = (Arc::clone(server), Arc::clone(cluster));
         tokio::spawn(dial::keep(server, cluster, url.clone(), dial::Why::Configured));
     }
-    // Checks routes that are no longer configured.
+    // Wakes the reconnect loops, which close the routes that are no longer configured.
     cluster.changed.notify_waiters();
 }
 
@@ -263,17 +265,17 @@ impl Cluster {
         Arc::clone(&self.live.load().options)
     }
 
-    /// Configured servers.
+    /// The configured route URLs.
     pub(crate) fn configured_routes(&self) -> Vec<cluster::RouteUrl> {
         self.live.load().routes.clone()
     }
 
-    /// Configured connections to each other server; 0 is one for everything.
+    /// Configured number of routes to each other server; 0 means a single route for all accounts.
     pub(crate) fn pool_size(&self) -> usize {
         self.current().pool_size
     }
 
-    /// Begins a handshake. To be called before it reads any option or chooses a slot.
+    /// Captures the settings for a handshake. Call it before the handshake reads any option or chooses a slot.
     fn begin_handshake(&self) -> Begun {
         let reconnects = self.reconnects.load(Ordering::Acquire);
         Begun {
@@ -282,18 +284,17 @@ impl Cluster {
         }
     }
 
-    /// Refuses all handshakes under way, and returns the routes whose handshake is over.
+    /// Invalidates all handshakes in progress, and returns the established routes.
     fn end_handshakes(&self) -> Vec<Arc<Route>> {
         self.reconnects.fetch_add(1, Ordering::Release);
         self.routes()
     }
 
-    /// Its name.
     pub(crate) fn name(&self) -> String {
         self.name.lock().text.clone()
     }
 
-    /// Announces the interest of `account` to other servers.
+    /// Starts announcing the interest of `account` to other servers.
     pub(crate) fn adopt(&self, server: &Server, account: &Arc<Account>) {
         let is_system = *account.name == *server.system_account();
         let interest = Interest::new(&account.name, is_system, &self.permissions);
@@ -306,7 +307,7 @@ impl Cluster {
         }
     }
 
-    /// Ends all routes.
+    /// Closes all routes.
     pub(crate) fn leave(&self) {
         for route in self.members.lock().routes() {
             route.conn.close(CloseReason::ServerShutdown);
@@ -348,7 +349,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether clients get this server's own URLs as well, beside `others`.
+    /// Whether the URLs advertised to clients include this server's own, in addition to `others`.
     pub(crate) fn names_itself(&self, others: &[String]) -> bool {
         !others.is_empty() || (self.has_advertised.load(Ordering::Relaxed) && !self.current().no_advertise)
     }
@@ -387,7 +388,8 @@ impl Cluster {
         self.live.load().compression
     }
 
-    /// Whether the cluster `theirs` is this one. A generated name is replaced by the other one.
+    /// Whether a server that reports the cluster name `theirs` belongs to this cluster. A generated name yields to a
+    /// configured one, or to a greater generated one.
     fn is_ours(&self, theirs: &str, is_dynamic: bool) -> bool {
         let mut name = self.name.lock();
         if name.text == *theirs {
@@ -414,7 +416,8 @@ impl Cluster {
         begun: Begun,
     ) -> Result<(), Surplus> {
         let accounts = server.accounts.all();
-        // Servers that connect to each other at the same time would each close the connection of the other.
+        // When two servers dial each other at the same time, both must keep the same route, or each would close the
+        // other's.
         let is_kept = info.nj_first && route.is_solicited == (server.id < info.server_id);
         let yields = |there: &Arc<Route>| {
             let age_ns = clock::wall().0.saturating_sub(there.conn.started.0);
@@ -422,7 +425,7 @@ impl Cluster {
         };
         let (added, carried): (Added<_>, Vec<_>) = {
             let mut members = self.members.lock();
-            // Under the lock, so that a reload either finds this route or is seen here.
+            // Checked under the lock, so that a reload either finds this route or is detected here.
             if self.reconnects.load(Ordering::Acquire) != begun.reconnects {
                 return Err(Surplus::Outdated);
             }
@@ -431,7 +434,7 @@ impl Cluster {
                 gossip(&members, info, route, "");
             }
             if let Slot::Account(name) = &route.slot {
-                // nats-server opens a dedicated connection to an announced server only when that is announced too.
+                // nats-server opens a dedicated route to a gossiped server only if that route is gossiped too.
                 gossip(&members, info, route, name);
             }
             let carries =
@@ -464,7 +467,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes `route`, which has ended.
+    /// Removes a closed route.
     fn remove(&self, server: &Arc<Server>, route: &Arc<Route>) {
         let is_it = |there: &Arc<Route>| Arc::ptr_eq(there, route);
         let was_last = self.members.lock().remove(&route.remote_id, &route.slot, is_it);
@@ -488,7 +491,8 @@ impl Cluster {
             return;
         };
         if before.export != info.export {
-            // nats-server keeps its routes at a reload, and has discarded the interest that it did not export until then.
+            // nats-server keeps its routes across a reload, and has discarded the interest that it did not export
+            // before.
             let accounts = server.accounts.all();
             for interest in accounts.iter().filter_map(|account| account.interest.get()) {
                 interest.repeat(&info.server_id);
@@ -504,7 +508,7 @@ impl Cluster {
         infos.find(|info| info.server_id == id).cloned()
     }
 
-    /// Announces to all servers that this one will stop.
+    /// Sends INFO to all servers, to announce that this one is about to stop.
     pub(crate) fn say_farewell(&self, server: &Server) {
         let mut line = Vec::new();
         self.info(server, None, self.pool_size()).encode(&mut line);

@@ -1,4 +1,4 @@
-//! TLS of routes: the handshake comes first, and both servers present certificates.
+//! TLS of routes. The handshake precedes any protocol line, and both servers present certificates.
 
 use std::sync::Arc;
 

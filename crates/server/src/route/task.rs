@@ -26,20 +26,20 @@ use crate::server::Server;
 use crate::server_link::{Refused, ServerLink, Speaker, converse, line_of, unquoted};
 use crate::{clock, unauthenticated};
 
-/// The server that opened a connection.
+/// Which side opened a connection.
 pub(super) enum Origin {
-    /// The other server. It already has this one's INFO, unless TLS comes first.
+    /// The remote server. It already has this server's INFO, unless TLS comes first.
     Accepted {
         /// When it connected.
         at_ns: u64,
-        /// Counts the connection until its CONNECT is accepted.
+        /// Counts the connection as unauthenticated until its CONNECT is accepted.
         counted: Option<unauthenticated::Slot>,
     },
     /// This server.
     Dialled {
-        /// Where to.
+        /// The URL that was dialled.
         url: RouteUrl,
-        /// Its purpose.
+        /// The pool slot to fill.
         slot: Slot,
         /// Whether the configuration names the other server.
         is_configured: bool,
@@ -48,15 +48,15 @@ pub(super) enum Origin {
     },
 }
 
-/// Result of connecting to another server.
+/// The outcome of dialling another server.
 pub(super) enum Reached {
-    /// The server of this id is connected.
+    /// A route to the server with this id is established.
     Ready(String),
-    /// The server of this id was connected already.
+    /// The server with this id already had a route in the slot.
     Known(String),
     /// The connection leads to this server itself.
     Oneself,
-    /// The connection ended before its handshake.
+    /// The connection closed during the handshake.
     Lost,
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn serve(
 ) {
     let local = stream.local_addr().ok();
     let mut task = Task::new(server, cluster, stream, address, origin, begun);
-    // Boxed, like `converse` below: a connection that stays silent holds no memory for them.
+    // Boxed, like `read_loop` below, so that an idle connection holds no memory for these futures.
     if Box::pin(task.encrypt()).await {
         task.greet(local);
         tracing::info!("{} - Route connection created", task.link.conn.label());
@@ -101,7 +101,7 @@ pub(super) async fn serve(
     task.link.finish(&task.server).await;
 }
 
-/// Name of the account of a line, or of the dedicated connection.
+/// The account of a protocol line: that of a dedicated route, or else the one `named` in the line.
 fn account_name<'a>(slot: Option<&'a Slot>, named: &'a [u8]) -> &'a [u8] {
     match slot {
         Some(Slot::Account(name)) => name.as_bytes(),
@@ -184,7 +184,7 @@ impl Task {
         }
     }
 
-    /// The route; an error before the handshake is over.
+    /// Returns the route, or an error if the handshake is not complete.
     fn registered(&self) -> Result<Arc<Route>, Refused> {
         self.route
             .clone()

@@ -1,4 +1,4 @@
-//! Messages, interest and permissions between servers: from the router's form to the protocol's, and back.
+//! Converts messages, interest and permissions between the router's types and the server-to-server protocol.
 
 use std::cell::Cell;
 
@@ -10,16 +10,16 @@ use crate::conn::Conn;
 use crate::conn::write::{LINE_END, Parts, Queued};
 use crate::router::message::{Routed, Via};
 
-/// Prefix of replies that acknowledge a delivery of a stream.
+/// Prefix of JetStream ack subjects.
 const ACK: &[u8] = b"$JS.ACK.";
 
 thread_local! {
-    /// Buffer for the line before a message.
+    /// Reused buffer for the control line of a message.
     static HEAD: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Queues `message` for those who listen on `to` behind `conn`, and for one member of each of `queues`, whose names are each
-/// followed by a blank. Gives whether the caller must flush, and whether producers should wait.
+/// Queues `message` on `conn` for the remote subscribers of `to`, and for one member of each queue group in `queues`,
+/// where each name is followed by a space. Returns whether the caller must flush, and whether producers should stall.
 pub(crate) fn pass_on(
     conn: &Conn,
     sender: Sender<'_>,
@@ -29,7 +29,8 @@ pub(crate) fn pass_on(
 ) -> (Queued, bool) {
     let mut head = HEAD.take();
     head.clear();
-    // A consumer delivers messages to one subject that were stored under another: the reply carries both.
+    // A consumer delivers on another subject than the message was stored under, so the stored subject is packed into
+    // the reply.
     let reply = message.far_reply.or(message.reply);
     let packed = reply
         .filter(|reply| *to != *message.subject && reply.starts_with(ACK))
@@ -53,7 +54,7 @@ pub(crate) fn pass_on(
     queued
 }
 
-/// A message of another server as the router takes it: with the subject that receivers see.
+/// Converts a forwarded message for the router, restoring the subject that subscribers see.
 pub(crate) fn routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via: Via<'a>) -> Routed<'a> {
     let (reply, subject) = match message.reply.and_then(unpacked) {
         Some((reply, subject)) => (Some(reply), subject),
@@ -71,7 +72,7 @@ pub(crate) fn routed<'a>(message: &Forwarded<'a>, shared: Option<&'a Bytes>, via
     }
 }
 
-/// A line of interest without its weight.
+/// The key of a remote subscription: its RS+ or LS+ arguments without the weight.
 pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
     let queue = interest.queue.unwrap_or_default();
     let origin = interest.origin.unwrap_or_default();
@@ -79,7 +80,7 @@ pub(crate) fn line_of(interest: &Interest<'_>) -> Box<[u8]> {
     parts.join(&b' ').into()
 }
 
-/// Permissions as an INFO has them; `None` if they allow everything.
+/// Converts permissions for an INFO; `None` if they allow everything.
 pub(crate) fn announced(rules: &SubjectRules) -> Option<SubjectPermission> {
     let texts = |rules: &[Rule]| -> Vec<String> {
         let text = |rule: &Rule| {
@@ -98,7 +99,7 @@ pub(crate) fn announced(rules: &SubjectRules) -> Option<SubjectPermission> {
     (told != SubjectPermission::default()).then_some(told)
 }
 
-/// Splits what [`pass_on`] has packed: the reply, and the subject that the receiver sees.
+/// Splits a reply that [`forward`] has packed into the ack subject and the subject that subscribers see.
 fn unpacked(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     // Names may contain `@`. The ninth token of an ack subject comes after them in both of its forms.
     let numbers = reply

@@ -14,30 +14,29 @@ use crate::conn::write::SHARE_BYTES_MIN;
 use crate::conn::{CloseReason, held};
 use crate::router::lane::Lane;
 
-/// Room for one read, bytes.
+/// Buffer space reserved for one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
-/// Reads in a row before other tasks get a turn.
+/// Most consecutive reads before yielding to other tasks.
 const READS_MAX: usize = 16;
 
-/// Acts on what another server says.
+/// Handles the operations of a route, gateway or leaf node connection.
 pub(crate) trait Speaker: Send {
-    /// Its connection.
     fn link(&mut self) -> &mut ServerLink;
 
-    /// Acts on one operation; `shared` is the body of a large message.
+    /// Handles one operation; `shared` is the body of a large message.
     ///
     /// # Errors
-    /// The connection ends.
+    /// An error closes the connection.
     fn on_op(&mut self, op: &RouteOp<'_>, shared: Option<&Bytes>) -> Result<(), Refused>;
 
-    /// Its ways into accounts, by which it hands messages on.
+    /// The link's dispatchers, one per account.
     fn lanes(&mut self) -> impl Iterator<Item = &mut Lane> + Send;
 }
 
-/// Has `speaker` handle the other server's operations until the connection ends.
+/// Reads operations and passes them to `handler` until the connection closes.
 pub(crate) async fn converse(speaker: &mut impl Speaker) {
     let conn = Arc::clone(&speaker.link().conn);
-    // A handshake may have read more than its own lines.
+    // The handshake may have buffered operations that follow it.
     parse(speaker);
     settle(speaker);
     while !conn.is_closed() {
@@ -45,7 +44,7 @@ pub(crate) async fn converse(speaker: &mut impl Speaker) {
         match timeout(wait, ready(&conn)).await {
             Ok(Some(Ok(ready))) => on_ready(speaker, ready).await,
             Ok(Some(Err(_))) => conn.close(CloseReason::ReadError),
-            // Interest was announced, or the socket blocked.
+            // Another task has queued interest, or its write blocked.
             Ok(None) => speaker.link().flush(),
             Err(_) => {}
         }
@@ -64,8 +63,8 @@ async fn on_ready(speaker: &mut impl Speaker, ready: Ready) {
             parse(speaker);
         }
         settle(speaker);
-        // A stream that is full holds the connection up, as it holds up its publishers. One that has stalled does not,
-        // since all other traffic would stall with it.
+        // A full stream applies backpressure to the connection, as it does to its publishers. A stalled stream does
+        // not, since all other traffic on the connection would stall with it.
         let gates: Vec<_> = speaker.lanes().filter_map(|lane| lane.gate.take()).collect();
         for gate in gates {
             let conn = Arc::clone(&speaker.link().conn);
@@ -116,7 +115,7 @@ fn parse(speaker: &mut impl Speaker) {
                 break;
             }
         };
-        // Large payloads are shared with those they go to, not copied.
+        // Large payloads are shared with their receivers, not copied.
         let whole = buffer.split_to(len).freeze();
         if let Step::Op { op, .. } = speaker.link().parser.parse(&whole) {
             let body = match &op {
@@ -143,7 +142,8 @@ fn settle(speaker: &mut impl Speaker) {
     speaker.link().count();
     for lane in speaker.lanes() {
         lane.flush();
-        // Slow receivers are not waited for: all accounts share a route, and all clients of an account a leaf node.
+        // Do not wait for slow receivers: accounts share a route, and all clients of an account share a leaf node
+        // connection.
         let _slow = lane.take_stalled();
     }
     speaker.link().flush();

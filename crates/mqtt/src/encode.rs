@@ -127,7 +127,7 @@ mod tests {
                 max_payload: usize::MAX,
             };
             let Ok(Step::Packet { packet, len: whole }) = parser.parse(&out) else {
-                panic!("{len} bytes do not read")
+                panic!("{len} bytes do not parse")
             };
             let Packet::Publish(publish) = packet else {
                 panic!("{packet:?}")

@@ -199,7 +199,7 @@ mod tests {
     fn at_least_once_is_done_with_one_answer() {
         let mut flights = Flights::default();
         let id = flights.publish(at(0, 1), QoS::AtLeastOnce, b"ack.1").unwrap();
-        assert_eq!(flights.received(id), None, "not the answer to this QoS");
+        assert_eq!(flights.received(id), None, "wrong acknowledgement for this QoS");
         assert_eq!(flights.acknowledged(id).as_deref(), Some(&b"ack.1"[..]));
         assert_eq!(flights.acknowledged(id), None);
         assert!(flights.is_empty());
@@ -209,7 +209,7 @@ mod tests {
     fn exactly_once_is_released_and_completed() {
         let mut flights = Flights::default();
         let id = flights.publish(at(0, 9), QoS::ExactlyOnce, b"ack.9").unwrap();
-        assert_eq!(flights.acknowledged(id), None, "not the answer to this QoS");
+        assert_eq!(flights.acknowledged(id), None, "wrong acknowledgement for this QoS");
         assert_eq!(flights.received(id).as_deref(), Some(&b"ack.9"[..]));
         assert!(flights.received(id).is_none() && flights.is_received(id));
         flights.released(id, b"release.1");

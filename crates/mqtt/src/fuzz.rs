@@ -21,7 +21,7 @@ pub fn fuzz_one(input: &[u8]) {
             Ok(Step::Incomplete { needed }) => {
                 assert!(
                     needed.is_none_or(|needed| needed > rest.len()),
-                    "enough was there"
+                    "reported as incomplete, but the input is long enough"
                 );
                 break None;
             }
@@ -60,6 +60,6 @@ fn check(packet: &Packet<'_>) {
     if let Packet::Publish(publish) = packet {
         let mut back = Vec::new();
         topic::from_subject(&publish.subject, &mut back);
-        assert_eq!(back, publish.topic.as_bytes(), "a topic changed on its way");
+        assert_eq!(back, publish.topic.as_bytes(), "a topic changed in the round trip");
     }
 }

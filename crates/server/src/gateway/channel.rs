@@ -76,7 +76,7 @@ impl Gateways {
         let any = !info.nj_raft.is_empty() || !info.nj_peers.is_empty();
         if self.known.lock().note_peers(&info.gateway, any) && server.jetstream().is_some() {
             tracing::info!(
-                "Cluster {:?} has a list of streams of its own: only mirrors and sources reach its streams",
+                "Cluster {:?} runs a separate JetStream: only mirrors and sources reach its streams",
                 info.gateway
             );
         }

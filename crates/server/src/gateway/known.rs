@@ -176,7 +176,7 @@ mod tests {
         assert!(known.learn("B", &["b:3".into()], true));
         assert_eq!(addresses(&known, "B"), ["b:1", "b:3"]);
         assert!(known.learn("C", &["c:1".into()], false) && !known.is_configured("C"));
-        assert!(!known.learn("A", &["h:9".into()], false), "it is this one");
+        assert!(!known.learn("A", &["h:9".into()], false), "A is the local cluster");
         assert!(known.note_peers("C", false) && !known.note_peers("C", false));
         assert!(known.with_peers().iter().eq(["A", "B"]));
         assert!(known.pursue("C", true) && !known.pursue("C", true) && known.pursue("C", false));

@@ -151,7 +151,7 @@ impl Absence {
             clock::pause(Duration::from_nanos(delay_ns)).await;
             let Some(peers) = server.peers.get() else { return };
             let _mark = peers.lose_hub(&account);
-            tracing::info!("The hub of account {account:?} is away: other servers are to lead its streams");
+            tracing::info!("Lost the hub of account {account:?}: moving its stream leaders to other servers");
             pending::<()>().await;
         });
     }

@@ -76,7 +76,7 @@ impl Solicited<'_> {
         };
         if self.link.has_unread() {
             // Bytes between INFO and the handshake could come from an attacker in the middle, not from the hub.
-            return Err(failed("the hub went on without encryption".into()));
+            return Err(failed("unencrypted data received after INFO".into()));
         }
         let Some(stream) = conn.io.socket() else {
             return Err(Refused::silently(CloseReason::ClientClosed));

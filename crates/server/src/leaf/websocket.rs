@@ -23,7 +23,7 @@ async fn ask<T>(
             return Ok(answer);
         }
     }
-    Err("the answer is too long".into())
+    Err("the HTTP response is too long".into())
 }
 
 /// Requests the WebSocket upgrade from the hub, and returns the negotiated options.
@@ -61,7 +61,7 @@ pub(super) async fn tunnel(io: &Io, proxy: &Proxy, address: &str) -> Result<(), 
     let len = ask(io, &request, &mut input, tunnelled).await;
     let len = len.map_err(|why| format!("proxy CONNECT failed: {why}"))?;
     if input.len() > len {
-        return Err("proxy CONNECT failed: the hub spoke first".into());
+        return Err("proxy CONNECT failed: unexpected data after the response".into());
     }
     Ok(())
 }

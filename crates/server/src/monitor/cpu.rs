@@ -63,7 +63,7 @@ mod tests {
         let cpu = Cpu::default();
         assert_eq!(cpu.percent(50, 100, SECOND), 50);
         assert_eq!(cpu.percent(90, 100, SECOND + SECOND / 2), 50, "too soon");
-        assert_eq!(cpu.percent(350, 100, 3 * SECOND), 150, "of two processors");
+        assert_eq!(cpu.percent(350, 100, 3 * SECOND), 150, "more than one core");
         assert_eq!(cpu.percent(351, 100, 11 * SECOND), 0.1);
         assert_eq!(cpu.percent(351, 100, 12 * SECOND), 0);
         assert_eq!(cpu.percent(0, 0, 13 * SECOND), 0);

@@ -43,7 +43,7 @@ type Figure = (&'static str, &'static str, Read);
 type Item<'a> = (Vec<(&'static str, String)>, &'a Value);
 
 /// Converts a number or a boolean; a missing field is 0.
-#[expect(clippy::unnecessary_wraps, reason = "others may have nothing to show")]
+#[expect(clippy::unnecessary_wraps, reason = "other converters may return `None`")]
 fn number(value: &Value) -> Option<f64> {
     Some(match value {
         Value::Bool(yes) => f64::from(u8::from(*yes)),
@@ -56,7 +56,7 @@ fn given(value: &Value) -> Option<f64> {
     value.as_f64()
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "others may have nothing to show")]
+#[expect(clippy::unnecessary_wraps, reason = "other converters may return `None`")]
 const fn one(_: &Value) -> Option<f64> {
     Some(1.0)
 }

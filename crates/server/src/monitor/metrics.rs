@@ -125,17 +125,17 @@ fn put_timings(page: &mut Metrics, timings: &Timings) {
     for (name, what, histograms) in [
         (
             "publish_ack_seconds",
-            "From receiving a message until the ack to its publisher.",
+            "Time from receiving a message to acknowledging it to the publisher.",
             &timings.publish,
         ),
         (
             "commit_seconds",
-            "From handing messages to the log until they were durable.",
+            "Time from appending messages to the log until they are durable.",
             &timings.commit,
         ),
         (
             "delivery_seconds",
-            "From a message's time stamp until a consumer sent it first.",
+            "Time from a message's timestamp to its first delivery by a consumer.",
             &timings.delivery,
         ),
     ] {
@@ -151,7 +151,7 @@ fn put_timings(page: &mut Metrics, timings: &Timings) {
 }
 
 fn put_process(page: &mut Metrics, server: &Server) {
-    page.begin("build_info", "Always 1; the labels say which version runs.");
+    page.begin("build_info", "Always 1; the labels carry the version.");
     let versions = [
         ("version", env!("CARGO_PKG_VERSION")),
         ("nats_server_version", NATS_SERVER_VERSION),
@@ -165,7 +165,7 @@ fn put_process(page: &mut Metrics, server: &Server) {
     );
     page.one(
         "cpu_seconds_total",
-        "Processor time used, of user and system.",
+        "User and system CPU time used.",
         varz::cpu_seconds(),
     );
 }
@@ -173,11 +173,11 @@ fn put_process(page: &mut Metrics, server: &Server) {
 fn put_server(page: &mut Metrics, server: &Server) {
     let counters = &server.counters;
     let ((in_msgs, in_bytes), (out_msgs, out_bytes)) = (counters.received.get(), counters.sent.get());
-    page.one("resident_memory_bytes", "Memory in use.", varz::memory());
-    page.one("connections", "Clients.", server.connection_count());
+    page.one("resident_memory_bytes", "Resident memory.", varz::memory());
+    page.one("connections", "Open client connections.", server.connection_count());
     page.one(
         "accepted_connections_total",
-        "Clients so far.",
+        "Client connections accepted.",
         counters.connections.load(Relaxed),
     );
     page.one("subscriptions", "Subscriptions.", server.accounts.subscriptions());
@@ -190,11 +190,11 @@ fn put_server(page: &mut Metrics, server: &Server) {
     page.one("sent_messages_total", "Messages to clients.", out_msgs);
     page.one("sent_bytes_total", "Bytes of messages to clients.", out_bytes);
     let slow = counters.slow.load(Relaxed);
-    page.one("slow_consumers_total", "Clients closed for being slow.", slow);
+    page.one("slow_consumers_total", "Clients closed as slow consumers.", slow);
     let stale = counters.stale.load(Relaxed);
     page.one(
         "stale_connections_total",
-        "Clients closed for being silent.",
+        "Clients closed as stale connections.",
         stale,
     );
 }
@@ -208,7 +208,7 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
     let is = |yes: bool| u8::from(yes);
     page.one(
         "jetstream_healthy",
-        "Whether all is well with the store.",
+        "Whether the store is healthy.",
         is(health == Health::Ok),
     );
     page.one(
@@ -219,19 +219,19 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
     let poisoned = matches!(health, Health::Poisoned(_));
     page.one(
         "jetstream_poisoned",
-        "Whether a failed sync ended all writing.",
+        "Whether a failed fsync has stopped all writes.",
         is(poisoned),
     );
     page.one(
         "jetstream_damage_reports",
-        "Reports of damage since the start.",
+        "Reports of damaged data since startup.",
         reports,
     );
     put_journal(page, &jetstream.journal_stats());
     let stats = jetstream.store_stats();
     page.one(
         "store_checkpoints_total",
-        "Checkpoints of streams.",
+        "Stream checkpoints written.",
         stats.checkpoints,
     );
     page.one(
@@ -242,12 +242,12 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
     let memory = jetstream.memory_use();
     page.one(
         "memory_budget_used_bytes",
-        "Memory that streams on disk take of the budget.",
+        "Part of the memory budget used by file streams.",
         memory.bytes,
     );
     page.one(
         "memory_budget_bytes",
-        "The budget: jetstream.memory_budget.",
+        "The value of jetstream.memory_budget.",
         memory.bytes_max,
     );
 }
@@ -255,12 +255,12 @@ fn put_store(page: &mut Metrics, jetstream: &JetStream) {
 fn put_journal(page: &mut Metrics, journal: &JournalStats) {
     page.one(
         "journal_rounds_total",
-        "Rounds written to the journal.",
+        "Group commits written to the journal.",
         journal.rounds,
     );
     page.one(
         "journal_syncs_total",
-        "Times the journal was forced to disk.",
+        "Journal fsyncs.",
         journal.syncs,
     );
     page.one(
@@ -275,12 +275,12 @@ fn put_journal(page: &mut Metrics, journal: &JournalStats) {
     );
     page.one(
         "journal_files",
-        "Files of the journal that hold what is needed.",
+        "Journal files still in use.",
         journal.files,
     );
     page.begin_histogram(
         "journal_sync_seconds",
-        "How long forcing the journal to disk took.",
+        "Duration of journal fsyncs.",
     );
     page.histogram(
         "journal_sync_seconds",
@@ -299,12 +299,12 @@ type Figure = (
 );
 
 const FIGURES: [Figure; 5] = [
-    ("stream_messages", "Messages of a stream.", |s| s.messages),
+    ("stream_messages", "Messages in a stream.", |s| s.messages),
     ("stream_bytes", "Bytes of a stream's messages.", |s| s.bytes),
     ("stream_consumers", "Consumers of a stream.", |s| s.consumer_count),
     (
         "stream_lost_messages",
-        "Messages of a stream that are damaged.",
+        "Damaged messages in a stream.",
         |s| {
             let msgs = s.lost.as_ref().and_then(|lost| lost.msgs.as_ref());
             msgs.map_or(0, |msgs| msgs.len() as u64)
@@ -324,22 +324,22 @@ fn put_streams(page: &mut Metrics, jetstream: &JetStream) {
     };
     page.one(
         "jetstream_memory_bytes",
-        "Memory that streams take.",
+        "Memory used by streams.",
         total(|i| i.memory),
     );
     page.one(
         "jetstream_storage_bytes",
-        "Storage that streams take.",
+        "Storage used by streams.",
         total(|i| i.storage),
     );
     page.one(
         "jetstream_api_requests_total",
-        "Requests of the API.",
+        "JetStream API requests.",
         total(|i| i.api.total),
     );
     page.one(
         "jetstream_api_errors_total",
-        "Requests that were refused.",
+        "JetStream API requests that failed.",
         total(|i| i.api.errors),
     );
     for (name, what, figure) in FIGURES {
@@ -364,12 +364,12 @@ const CONSUMER_FIGURES: [ConsumerFigure; 3] = [
     ),
     (
         "consumer_ack_pending_messages",
-        "Messages of a consumer that wait for their acknowledgement.",
+        "Messages that a consumer has delivered and that are not acknowledged yet.",
         |c| c.num_ack_pending.unsigned_abs(),
     ),
     (
         "consumer_redelivered_messages",
-        "Messages of a consumer that were delivered again and still wait.",
+        "Messages that a consumer has redelivered and that are not acknowledged yet.",
         |c| c.num_redelivered.unsigned_abs(),
     ),
 ];

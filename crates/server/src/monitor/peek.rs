@@ -87,7 +87,7 @@ pub(super) async fn answer(
 ) -> (StatusCode, Value) {
     let found = match timeout(PATIENCE, look(server, request, visitor)).await {
         Ok(found) => found,
-        Err(_) => refused(StatusCode::GATEWAY_TIMEOUT, "No answer in time."),
+        Err(_) => refused(StatusCode::GATEWAY_TIMEOUT, "The request timed out."),
     };
     match found {
         Ok(messages) => (StatusCode::OK, json!({"messages": messages})),
@@ -113,7 +113,7 @@ async fn look(
         .await;
     let body = body.map_err(|e| (StatusCode::PAYLOAD_TOO_LARGE, e.to_string()))?;
     let wanted: Value = serde_json::from_slice(&body.to_bytes())
-        .map_err(|_| (StatusCode::BAD_REQUEST, "The request is no JSON.".to_owned()))?;
+        .map_err(|_| (StatusCode::BAD_REQUEST, "The request is not valid JSON.".to_owned()))?;
     let text = |name: &str| wanted[name].as_str().unwrap_or_default();
     let stream = text("stream");
     let is_name = |c: char| c.is_ascii_graphic() && !".*>/\\".contains(c);
@@ -258,7 +258,7 @@ impl Client {
         let mut answer = vec![0; size.ok_or_else(|| broken(&line))? + 2];
         self.stream.read_exact(&mut answer).await.map_err(broken)?;
         if line.starts_with("HMSG") {
-            return refused(StatusCode::NOT_FOUND, "Nobody answers for this stream.");
+            return refused(StatusCode::NOT_FOUND, "No server responds for this stream.");
         }
         let mut answer: Value = serde_json::from_slice(&answer).map_err(broken)?;
         let error = &answer["error"];

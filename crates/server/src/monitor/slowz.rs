@@ -75,7 +75,7 @@ fn client(conn: &Conn, since: Instant, server: &Server) -> Value {
         "max_pending": limits.max_pending_bytes,
         "stalls": conn.stalls.load(Relaxed),
         "text": text,
-        "advice": "look whether it still reads: slow callbacks, a busy machine or a thin network hold it up",
+        "advice": "check that the client is still reading: slow callbacks, a busy machine or a slow network can delay it",
     });
     extend(&mut entry, rest);
     entry.into()
@@ -84,9 +84,9 @@ fn client(conn: &Conn, since: Instant, server: &Server) -> Value {
 /// Describes a client that was closed as a slow consumer.
 fn closed(conn: &Conn, reason: CloseReason, stopped: GoTime) -> Value {
     let advice = if reason == CloseReason::SlowConsumerPendingBytes {
-        "have it take messages faster, spread them over a queue group, or raise max_pending"
+        "process messages faster, spread them over a queue group, or raise max_pending"
     } else {
-        "have it read all the time, or raise write_deadline"
+        "make the client read continuously, or raise write_deadline"
     };
     let mut entry = connection(conn);
     let rest = json!({"stop": stopped.to_string(), "reason": reason.text(), "advice": advice});
@@ -118,7 +118,7 @@ fn consumer(account: &str, waiting: &Waiting, now: GoTime) -> Option<Value> {
         reasons.push(json!({
             "reason": "behind",
             "text": format!("it delivers, but its next message is {} old", seconds(age)),
-            "advice": "let it catch up, or have more clients share the work",
+            "advice": "let it catch up, or add clients to share the work",
         }));
     }
     Some(json!({

@@ -80,7 +80,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
         totals.num_removes += stats.num_removes;
         totals.num_matches += stats.num_matches;
         totals.max_fanout = totals.max_fanout.max(stats.max_fanout);
-        #[expect(clippy::cast_precision_loss, reason = "a share of very many lookups")]
+        #[expect(clippy::cast_precision_loss, reason = "a ratio needs no exact count")]
         let matches = stats.num_matches as f64;
         hits += stats.cache_hit_rate * matches;
         fanout = f64::max(fanout, stats.avg_fanout);
@@ -97,7 +97,7 @@ pub(super) fn page(server: &Server, query: &Query) -> Result<Value, Refusal> {
             list.push(entry(Some(name), sub, conn.id));
         });
     }
-    #[expect(clippy::cast_precision_loss, reason = "a share of very many lookups")]
+    #[expect(clippy::cast_precision_loss, reason = "a ratio needs no exact count")]
     let matches = totals.num_matches as f64;
     totals.cache_hit_rate = if totals.num_matches == 0 {
         0.0

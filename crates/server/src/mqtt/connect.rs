@@ -140,7 +140,7 @@ impl Client {
         };
         let label = self.conn.label();
         tracing::warn!(
-            "{label} - Session has subscriptions that this user is not allowed, leaving them untouched"
+            "{label} - Session has subscriptions that this user has no permission for, leaving them untouched"
         );
         if clean {
             session.detach();

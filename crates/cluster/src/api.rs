@@ -1,18 +1,18 @@
-//! Decides which server answers a call of the JetStream API. Every server receives each call, and all but one stay silent.
+//! Decides which server answers a JetStream API call. Every server receives each call, and all but one stay silent.
 
 use natterjack_jsapi::{ApiCall, ApiError, errors};
 
-/// This server's part in answering a call.
+/// This server's role in answering a call.
 #[derive(Debug, PartialEq)]
 pub enum Role {
     Answer,
-    /// Another server answers, or nobody.
+    /// Another server answers, or none does.
     Silent,
-    /// Refuse the call, because there is no leader to answer it.
+    /// Return this error, because there is no leader to answer the call.
     Refuse(ApiError),
-    /// Answer from the replica of a stream without a quorum.
+    /// Answer from the local replica of a stream that has no quorum.
     FromReplica,
-    /// Name the consumers of an offline stream.
+    /// List the consumer names of an offline stream.
     NameConsumers,
     /// Record the deletion of a consumer whose stream has no leader.
     DeleteConsumer(String),
@@ -22,16 +22,17 @@ pub enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
     Leads,
-    /// It has no quorum, and this server answers in place of a leader.
+    /// The group has no quorum, and this server answers in place of a leader.
     NoQuorum,
-    /// All its servers are offline.
+    /// All servers of the group are offline.
     Offline,
-    /// It is moving to this server, and its previous ones are offline.
+    /// The stream is moving to this server, and its previous servers are offline.
     AwaitsCopy,
     Elsewhere,
 }
 
-/// Decides the role from the `meta` group and, if it exists, the `stream` of [`stream_led`], whose deleted consumers `is_deleted` names.
+/// Decides this server's role in `call`. `meta` is the state of the meta group, and `stream` that of the stream named
+/// by [`responsible_stream`], if it exists. `is_deleted` says whether a consumer of that stream has a tombstone.
 pub fn role(
     call: &ApiCall<'_>,
     meta: Standing,
@@ -55,7 +56,7 @@ pub fn role(
     of_deleted(call, is_deleted).map_or(role, Role::Refuse)
 }
 
-/// Stream of a call.
+/// The stream that a call is about.
 pub const fn stream_of<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
     match *call {
         ApiCall::StreamInfo { stream }
@@ -75,7 +76,7 @@ pub const fn stream_of<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
     }
 }
 
-/// Calls that the leader of the meta group answers.
+/// Whether the meta leader answers the call.
 pub const fn is_for_meta_leader(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
@@ -92,7 +93,7 @@ pub const fn is_for_meta_leader(call: &ApiCall<'_>) -> bool {
     )
 }
 
-/// Calls that nobody answers in a cluster.
+/// Whether the call gets no answer in a cluster.
 pub const fn is_unknown(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
@@ -103,7 +104,7 @@ pub const fn is_unknown(call: &ApiCall<'_>) -> bool {
     )
 }
 
-/// Stream whose leader answers the call.
+/// The stream whose leader answers the call.
 pub const fn stream_led<'a>(call: &ApiCall<'a>) -> Option<&'a str> {
     match *call {
         ApiCall::StreamSnapshot { stream }
@@ -129,8 +130,8 @@ fn without_quorum(call: &ApiCall<'_>) -> Role {
     }
 }
 
-/// Role of the meta group's leader for a stream whose servers are all away. It knows only the names of its consumers,
-/// and these may be old: it reports none as missing.
+/// The meta leader's role for a stream whose servers are all offline. It knows only the names of the consumers, and
+/// those may be stale, so it never reports a consumer as missing.
 fn while_offline(call: &ApiCall<'_>) -> Role {
     Role::Refuse(match call {
         ApiCall::ConsumerInfo { .. } | ApiCall::ConsumerPause { .. } => errors::CONSUMER_OFFLINE,
@@ -148,7 +149,7 @@ fn while_offline(call: &ApiCall<'_>) -> Role {
     })
 }
 
-/// Error of a call about a consumer that is deleted, while its stream may still have it.
+/// The error for a call about a consumer that has a tombstone, which its stream may not have applied yet.
 fn of_deleted(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<ApiError> {
     match *call {
         ApiCall::ConsumerInfo { consumer, .. }
@@ -156,7 +157,7 @@ fn of_deleted(call: &ApiCall<'_>, is_deleted: impl Fn(&str) -> bool) -> Option<A
         | ApiCall::ConsumerPause { consumer, .. } => {
             is_deleted(consumer).then_some(errors::CONSUMER_NOT_FOUND)
         }
-        // The new consumer would be deleted in its place.
+        // The tombstone would delete the new consumer.
         ApiCall::ConsumerCreate {
             consumer: Some(consumer),
             ..

@@ -10,7 +10,7 @@ use natterjack_raft::member::ServerId;
 use crate::Peer;
 use crate::runtime::AsyncRuntime;
 
-/// Hands the leadership of `member`, which runs on server `me`, to one of `peers` that fits `placement`.
+/// Transfers the leadership of `member`, which runs on server `me`, to one of `peers` that matches `placement`.
 ///
 /// # Errors
 /// 10005 with nats-server's texts.
@@ -32,7 +32,7 @@ pub async fn transfer<Rt: AsyncRuntime>(
     Err(errors::cluster_no_peers("no replacement peer connected"))
 }
 
-/// Servers that may lead after `me`, the likeliest first.
+/// The servers that may succeed `me` as the leader, in the order to try them.
 pub fn successors(
     peers: &[Peer],
     me: ServerId,
@@ -40,7 +40,7 @@ pub fn successors(
     placement: Option<&Placement>,
 ) -> Result<Vec<ServerId>, ApiError> {
     let refuse = |text: String| Err(errors::cluster_no_peers(text));
-    // In turn, so that repeated step-downs reach every server.
+    // Round robin, so that repeated step-downs reach every server.
     let (before, after) = peers.split_at(peers.partition_point(|peer| peer.id < me));
     let online = after
         .iter()

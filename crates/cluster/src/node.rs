@@ -33,53 +33,53 @@ pub enum Service {
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     pub cluster: String,
-    /// Clusters that its gateways name.
+    /// The clusters that the gateways name.
     pub gateways: BTreeSet<String>,
     pub unique_tag: String,
     pub max_ha_assets: usize,
-    /// Bytes for streams on disk and in memory.
+    /// Storage limits for streams on disk and in memory, in bytes.
     pub capacity: (u64, u64),
 }
 
-/// An event that the server has to follow or announce.
+/// An event that the server must act on or announce.
 #[derive(Debug, Clone, Copy)]
 pub enum Notice<'a> {
-    /// A stream was created or changed. The meta state is locked meanwhile.
+    /// A stream was created or changed. The meta state is locked during the call.
     Assigned(&'a Assigned),
-    /// A stream left the meta state, which is locked meanwhile.
+    /// A stream was removed from the meta state, which is locked during the call.
     Unassigned(&'a Assigned),
-    /// This server has another [cluster id](crate::membership::identity).
+    /// This server's [cluster id](crate::membership::identity) was loaded or has changed.
     ClusterId(u64),
-    /// This server leads the meta group in this term.
+    /// This server became the meta leader in this term.
     Elected(u64),
     /// This server was removed from the cluster.
     Removed,
-    /// A stream starts again empty.
+    /// A stream was recreated under a new group, because no server had a replica.
     Recreated(&'a Assigned),
-    /// A stream is about to continue from this server's copy, whose log ends there.
+    /// This server's replica of a stream, whose log ends at this position, is about to be promoted.
     Promoting(&'a Assigned, Position),
-    /// This server has copied a group's snapshot.
+    /// This server has installed a snapshot of this group.
     Copied(u64),
-    /// The repair of a group's replica has failed.
+    /// The repair of this group's replica has failed.
     RepairFailed(u64),
 }
 
-/// Fate of the files of a replica that is closed.
+/// What happens to the files of a closed replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disposal {
     Delete,
-    /// They are kept for the operator, because they may have messages that no other copy has.
+    /// Keep the files for the operator, because they may contain messages that no other replica has.
     SetAside,
 }
 
-/// A job on a replica that concerns its content, not its servers.
+/// A job on a replica that concerns its content, not its membership.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Task {
-    /// Give the stream its assigned configuration.
+    /// Apply the assigned configuration to the stream.
     Configure(Arc<Assigned>),
     /// Delete the consumers that were deleted while the stream had no leader.
     ApplyTombstones,
-    /// Compare the replica with the others.
+    /// Compare the replica's digest with those of its peers.
     Compare,
 }
 
@@ -89,28 +89,28 @@ pub trait LocalReplica<Rt: AsyncRuntime>: Send + Sync + 'static {
     fn name(&self) -> (String, String);
     fn created(&self) -> GoTime;
     fn config(&self) -> Arc<StreamConfig>;
-    /// Version of the configuration that the stream has refused, or 0.
+    /// The configuration version that the stream has rejected, or 0.
     fn refused_version(&self) -> u64;
     fn messages(&self) -> u64;
-    /// Whether it serves clients as the stream's leader.
+    /// Whether this replica serves clients as the stream's leader.
     fn is_leader(&self) -> bool;
-    /// `None` while it is suspended.
+    /// The raft member, or `None` while the replica is suspended.
     fn member(&self) -> Option<Arc<Member<Rt>>>;
-    /// The snapshot that it needs or is copying.
+    /// The snapshot that the replica needs or is installing.
     fn lack(&self) -> Option<Lack>;
-    /// Whether it is damaged or has diverged, and a repair is due.
+    /// Whether the replica is damaged or has diverged, and a repair is due.
     fn needs_repair(&self) -> bool;
     fn has_diverged(&self) -> bool;
-    /// Servers of its consumers' own groups.
+    /// The servers of its consumers' own groups.
     fn consumer_servers(&self) -> BTreeSet<ServerId>;
-    /// Runs `work` in the stream's task; `None` once that has ended.
+    /// Runs `work` in the stream's task. Returns `None` if that task has ended.
     fn drive<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut ReplicaDriver<Rt>, &mut StreamGroup, Now) -> T + Send + 'static,
     ) -> BoxFuture<'_, Option<T>>;
     /// Stops serving, and calls [`ReplicaDriver::suspend`].
     fn suspend(&self, lack: Option<Lack>) -> BoxFuture<'_, Option<Arc<Member<Rt>>>>;
-    /// Carries out [`ReplicaDriver::resume`].
+    /// Calls [`ReplicaDriver::resume`], and attaches the new member.
     fn resume(&self);
 
     fn raft_status(&self) -> Status {
@@ -126,7 +126,7 @@ pub trait Node: Send + Sync + 'static {
     fn meta(&self) -> &MetaState<Self::Rt>;
     fn settings(&self) -> Settings;
     fn wall_clock(&self) -> GoTime;
-    /// Whether its disk takes entries.
+    /// Whether the disk accepts writes.
     fn can_write(&self) -> bool;
     /// Runs `work`, which reads files, without holding up other tasks.
     fn run_blocking<T>(&self, work: impl FnOnce() -> T) -> T;
@@ -134,19 +134,19 @@ pub trait Node: Send + Sync + 'static {
     /// Periodic work of the server, which runs between two plans of the reconciler.
     fn poll(&self) -> BoxFuture<'_, ()>;
 
-    /// All servers heard of since the start, and this one, by id.
+    /// All servers seen since startup, including this one, sorted by id.
     fn peers(&self) -> Vec<Peer>;
     fn is_online(&self, server: ServerId) -> bool;
     /// Whether `server` is online, and its last heartbeat said that it leads `group`.
     fn claims_lead(&self, server: ServerId, group: u64) -> bool;
-    /// Other servers that the routes name, and how many of them are known to have no JetStream.
+    /// The number of other servers that the routes name, and how many of them are known to have no JetStream.
     fn routed(&self) -> BoxFuture<'_, (usize, usize)>;
     /// Calls a server, which may be this one.
     fn call(&self, to: ServerId, service: Service, body: Bytes) -> BoxFuture<'_, io::Result<Bytes>>;
     fn is_rescuing(&self) -> bool;
     /// Servers that groups here may wait for, and that have been silent for [a while](crate::membership::quorum::LOST_AFTER).
     fn silent(&self) -> BTreeSet<ServerId>;
-    /// Names the silent servers that were removed from the cluster.
+    /// Sets the unresponsive servers that were removed from the cluster.
     fn set_lost(&self, lost: BTreeSet<ServerId>);
 
     fn replica(&self, group: u64) -> Option<Self::Replica>;
@@ -154,14 +154,14 @@ pub trait Node: Send + Sync + 'static {
     fn replicas(&self) -> Vec<(u64, Self::Replica)>;
     /// Groups with a replica on disk, open or not.
     fn stored(&self) -> Vec<u64>;
-    /// The store's number for the replica of `group`.
+    /// The store's local id for the replica of `group`.
     fn local_id(&self, group: u64) -> Option<GroupId>;
     /// Opens or creates a replica.
     fn open(&self, opening: Opening) -> BoxFuture<'_, Result<(), String>>;
     fn close(&self, group: u64, disposal: Disposal) -> BoxFuture<'_, ()>;
     /// Disposes of a replica that is not open, as [`crate::reconcile::cleanup::disposal`] decides.
     fn dispose_stored(&self, group: u64) -> BoxFuture<'_, Result<(), String>>;
-    /// Hands the leadership of a stream to one of `peers`.
+    /// Transfers the leadership of a stream to one of `peers`.
     fn hand_over_replica(
         &self,
         replica: Self::Replica,
@@ -171,10 +171,10 @@ pub trait Node: Send + Sync + 'static {
     fn due_comparisons(&self) -> Vec<u64>;
     fn run_task(&self, group: u64, replica: Self::Replica, task: Task) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Streams from before this server joined the cluster, which the cluster does not have yet.
+    /// This server's standalone streams that await their import into the cluster.
     fn imports(&self) -> Vec<Assignment>;
     fn import_last_seq(&self, account: &str, name: &str) -> Option<u64>;
-    /// Records that an imported stream is a replica from now on.
+    /// Records that an imported stream is now a replica.
     fn finish_import(&self, stream: Assignment) -> BoxFuture<'_, Result<(), String>>;
 
     fn me(&self) -> ServerId {
@@ -187,8 +187,8 @@ pub trait Node: Send + Sync + 'static {
         peers.filter(|peer| peer.is_online).map(|peer| peer.id).collect()
     }
 
-    /// Whether the reconciler [recovers](crate::reconcile::recovery) streams. Beside a server of an earlier version their raft
-    /// members do, by that version's rules.
+    /// Whether the reconciler [recovers](crate::reconcile::recovery) streams. While a server of an earlier version is
+    /// online, the raft members do so themselves, by that version's rules.
     fn manages_recovery(&self) -> bool {
         crate::membership::quorum::manages_recovery(&self.peers())
     }

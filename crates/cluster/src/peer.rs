@@ -1,13 +1,13 @@
-//! A server with JetStream, as the others see it.
+//! A server with JetStream, as its peers see it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use natterjack_raft::member::ServerId;
 
-/// Protocol level from which servers know groups of consumers, and tombstones of consumers in the meta state.
+/// The protocol level that introduced consumer groups, and consumer tombstones in the meta state.
 pub const LEVEL_CONSUMERS: u32 = 2;
-/// Protocol level from which servers compare their copies of a stream, for an import or a recovery.
+/// The protocol level from which servers compare their copies of a stream, for an import or a recovery.
 pub const LEVEL_RECOVERY: u32 = 3;
 
 /// Another server with JetStream, or this one.
@@ -17,25 +17,20 @@ pub const LEVEL_RECOVERY: u32 = 3;
     reason = "independent facts from its heartbeat"
 )]
 pub struct Peer {
-    /// Its number in groups.
     pub id: ServerId,
-    /// Its name.
     pub name: String,
-    /// Name of its cluster.
     pub cluster: String,
-    /// Tags it is configured with.
     pub tags: Vec<String>,
-    /// Whether it was heard recently.
+    /// Whether a heartbeat has arrived recently.
     pub is_online: bool,
-    /// How long ago it was last heard as a server of this cluster; zero for this server.
+    /// Time since its last heartbeat as a server of this cluster. Zero for this server.
     pub last_heard: Duration,
-    /// Whether its JetStream is on.
     pub has_jetstream: bool,
     /// Whether its disk is full or hangs, or its link is slow.
     pub should_not_lead: bool,
-    /// Accounts whose streams others are to lead, because their hub is out of its reach.
+    /// Accounts whose streams it should not lead, because it cannot reach their leaf node hub.
     pub lost_hubs: BTreeSet<String>,
-    /// Protocol level that it understands; 0 if it was never heard.
+    /// Its protocol level, or 0 if no heartbeat has arrived yet.
     pub level: u32,
     /// Whether it is a leaf node, which follows the meta group without a vote: edge sites go offline, and must not cost the hub
     /// its quorum.

@@ -9,16 +9,16 @@ pub use openraft_rt::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
 use rand::RngExt as _;
 
-/// Interval of checks whether a state is on disk.
+/// Interval between checks whether a checkpoint is durable.
 const SAVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A disk that takes longer has failed.
+/// A disk that takes longer than this to save a checkpoint counts as failed.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn pause<Rt: AsyncRuntime>(time: Duration) {
     let _elapsed = Rt::timeout(time, pending::<()>()).await;
 }
 
-/// The outcome of `task`, or `None` if `cancel` ends first.
+/// Returns the output of `task`, or `None` if `cancel` completes first.
 pub(crate) async fn unless<T>(cancel: impl Future<Output = ()>, task: impl Future<Output = T>) -> Option<T> {
     match select(pin!(task), pin!(cancel)).await {
         Either::Left((outcome, _)) => Some(outcome),
@@ -34,10 +34,10 @@ pub(crate) fn random<Rt: AsyncRuntime>() -> u64 {
     Rt::thread_rng().random()
 }
 
-/// Waits until `is_saved`, which returns `None` once its stream has ended.
+/// Polls `is_saved` until it returns `Some(true)`. It returns `None` once its stream has stopped.
 ///
 /// # Errors
-/// A text for the log.
+/// A message for the log, after a timeout or if the stream has stopped.
 pub async fn await_saved<Rt: AsyncRuntime, F: Future<Output = Option<bool>>>(
     mut is_saved: impl FnMut() -> F,
 ) -> Result<(), String> {

@@ -1,4 +1,15 @@
-//! Checkpoints of a replicated stream. Entries in a durable checkpoint are purged from its log.
+//! Checkpoints of a replicated stream, and log compaction.
+//!
+//! A checkpoint is the stream's state plus the [`AppliedState`] of its member. It takes two steps:
+//! [`Checkpoints::begin`] passes the state to the store, which writes it in the background, and [`Checkpoints::purge`]
+//! compacts the log once the store reports the checkpoint as durable.
+//!
+//! Invariant: an entry is purged only after a durable checkpoint covers it. After a crash the stream restarts from its
+//! last durable checkpoint and applies the later entries again.
+//!
+//! Normally the log also keeps the entries that any member still lacks. They are purged anyway if they pin old journal
+//! files over several checkpoints, pin them while the disk is short of space, or outgrow the stream. The lagging member
+//! then needs a [snapshot](crate::snapshot).
 
 use natterjack_jetstream::StreamGroup;
 use natterjack_store::{LogId, MemberLog, seeded};
@@ -6,14 +17,14 @@ use openraft::AsyncRuntime;
 
 use crate::member::{Mark, Member};
 
-/// Number of checkpoints for which the journal keeps old files for absent members.
+/// Maximum number of consecutive checkpoints for which an absent member may pin old journal files.
 const KEPT_MAX: u32 = 2;
 
-/// Counts checkpoints that freed nothing of the journal.
+/// Decides how long log entries are retained for absent members.
 #[derive(Debug, Default)]
 struct Kept {
     times: u32,
-    /// The last entry that was purged before the checkpoint.
+    /// The last purged entry at the previous checkpoint.
     purged: Option<LogId>,
     is_pinning: bool,
     is_short_of_space: bool,
@@ -21,14 +32,15 @@ struct Kept {
 }
 
 impl Kept {
-    /// Counts a checkpoint. The journal may be full of newer entries each time: then something was purged in between.
+    /// Records a checkpoint. It counts as stalled only if nothing was purged since the previous one, because a busy log
+    /// may pin the journal with newer entries each time.
     fn count(&mut self, is_pinning: bool, purged: Option<LogId>) {
         let is_stuck = is_pinning && purged == self.purged;
         self.times = if is_stuck { self.times + 1 } else { 0 };
         (self.purged, self.is_pinning) = (purged, is_pinning);
     }
 
-    /// Whether a member is away for so long that its entries can go.
+    /// Whether to purge entries that an absent member still needs.
     fn is_too_much(&self) -> bool {
         let is_over =
             self.times > KEPT_MAX || self.exceeds_stream || (self.is_pinning && self.is_short_of_space);
@@ -36,20 +48,19 @@ impl Kept {
     }
 }
 
-/// Checkpoints of one replica.
+/// The checkpoint state of one replica.
 #[derive(Debug, Default)]
 pub struct Checkpoints {
     /// Log position of the checkpoint being written.
     saving: Option<Mark>,
-    /// Whether a checkpoint of this member is on disk.
+    /// Whether a checkpoint made through this value is known to be durable.
     is_marked: bool,
-    /// Counts the checkpoints in a row after which the journal still kept old files for the log.
     kept: Kept,
 }
 
 impl Checkpoints {
-    /// Makes a checkpoint of the state of `group` at `mark`; entries in flight come after it. Without a `member`,
-    /// nothing is purged.
+    /// Starts a checkpoint of `group` at `applied_state`. Entries in flight come after it. Without a `member`, nothing
+    /// is purged.
     pub fn begin<Rt: AsyncRuntime>(
         &mut self,
         group: &mut StreamGroup,
@@ -67,34 +78,36 @@ impl Checkpoints {
             return;
         }
         if let Some(member) = member {
-            // The others may have caught up meanwhile.
+            // Nothing new to save, but lagging members may have caught up since the last purge.
             self.free(member, mark);
         }
     }
 
-    /// While the disk is short of space, a full journal is purged without waiting for absent members.
+    /// Sets whether the disk is short of space. If so, a log that pins journal files is purged without waiting for
+    /// absent members.
     #[doc(hidden)]
     pub const fn set_short_of_space(&mut self, is_short: bool) {
         self.kept.is_short_of_space = is_short;
     }
 
-    /// A log that is larger than its stream is purged too: an absent member copies the stream faster.
+    /// Sets whether the log is larger than its stream. If so, it is purged without waiting for absent members, since a
+    /// snapshot is the faster way to catch up.
     #[doc(hidden)]
     pub const fn set_exceeds_stream(&mut self, exceeds: bool) {
         self.kept.exceeds_stream = exceeds;
     }
 
-    /// Releases log entries before `mark`, of which a checkpoint is on disk.
+    /// Purges the log up to `applied_state`, which a durable checkpoint covers.
     fn free<Rt: AsyncRuntime>(&self, member: &Member<Rt>, mark: Mark) {
         if self.kept.is_too_much() {
-            // A server that is absent for so long copies the state when it returns.
+            // The absent member installs a snapshot when it returns.
             member.let_go(mark);
         } else {
             member.checkpointed(mark);
         }
     }
 
-    /// Purges log entries of the last checkpoint once it is durable.
+    /// Purges the entries that the last checkpoint covers, once that checkpoint is durable.
     pub fn purge<Rt: AsyncRuntime>(&mut self, group: &mut StreamGroup, member: &Member<Rt>) {
         let saved = group.store().checkpointed();
         let is_there = |mark: &mut Mark| mark.at.is_some_and(|at| at.index <= saved);
@@ -104,7 +117,7 @@ impl Checkpoints {
         }
     }
 
-    /// Whether a checkpoint of this member is on disk.
+    /// Whether a checkpoint started by [`Self::begin`] is known to be durable.
     #[must_use]
     pub const fn is_marked(&self) -> bool {
         self.is_marked

@@ -1,6 +1,18 @@
-//! Copies a stream from another server when no log has the missing entries: adds missing messages, and removes those
-//! that the other server does not have. The final checkpoint makes the copy valid; after a crash before that the
-//! replica is as before.
+//! Snapshots of a stream, for a replica that needs entries which the leader has purged. The caller transports them.
+//!
+//! The sender calls [`pin`], which fixes the stream at one log index, and then serves a [`Head`] and [`Chunk`]s of
+//! messages while the stream keeps running. The transfer is incremental: it starts after the receiver's [last intact
+//! message](last_intact_seq).
+//!
+//! The receiver stops its raft member, and then:
+//!
+//! 1. [`trim`] removes the messages that the sender no longer has;
+//! 2. [`add`] appends the messages of each chunk;
+//! 3. [`install_state`] replaces the rest of the stream's state;
+//! 4. a checkpoint makes the result durable, and a new member starts from it.
+//!
+//! Only that checkpoint commits the installation. After a crash before it, the replica restarts from its previous
+//! checkpoint.
 
 use std::ops::ControlFlow;
 
@@ -15,34 +27,34 @@ use prost::Message;
 
 use crate::member::Mark;
 
-/// Size of a piece, unless a single message is larger, bytes.
+/// Target size of a chunk, in bytes. A chunk ends with the message that reaches this size.
 pub const PIECE_BYTES: usize = 1 << 20;
 
-/// A copy's state without messages.
+/// The part of a snapshot that precedes the messages.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Head {
-    /// State of the group with its mark, as in checkpoints.
+    /// The stream's state followed by its [`AppliedState`], in the format of a checkpoint.
     #[prost(bytes = "bytes", tag = "1")]
     pub state: Bytes,
-    /// Ranges of deleted sequences among the existing ones: first and count alternate.
+    /// Interior ranges of deleted messages, as alternating first sequence and count.
     #[prost(uint64, repeated, tag = "2")]
     pub gone: Vec<u64>,
-    /// The first message.
+    /// First sequence of the stream.
     #[prost(uint64, tag = "3")]
     pub first_seq: u64,
-    /// The last one.
+    /// Last sequence of the stream.
     #[prost(uint64, tag = "4")]
     pub last_seq: u64,
-    /// Its time stamp, nanoseconds.
+    /// Timestamp of the last message, in nanoseconds.
     #[prost(int64, tag = "5")]
     pub last_ts_ns: i64,
 }
 
 impl Head {
-    /// Parses the group's state, its mark, and its last entry.
+    /// Parses [`Self::state`] into the stream's state, the applied state and the last applied index.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// When the state is corrupt.
     pub fn read(&self) -> Result<(Bytes, Mark, LogIndex), String> {
         let damaged = "the state came damaged";
         let (state, mark) = Mark::decode(&self.state).map_err(|e| e.to_string())?;
@@ -55,40 +67,41 @@ impl Head {
 /// Messages with consecutive sequences.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Run {
-    /// The first of them.
+    /// Sequence of the first message.
     #[prost(uint64, tag = "1")]
     pub first: u64,
     /// Number of messages.
     #[prost(uint32, tag = "2")]
     pub count: u32,
-    /// Their records.
+    /// The encoded message records.
     #[prost(bytes = "bytes", tag = "3")]
     pub records: Bytes,
 }
 
-/// Messages of a copy.
+/// One batch of a snapshot's messages.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Piece {
     /// The messages, in order.
     #[prost(message, repeated, tag = "1")]
     pub runs: Vec<Run>,
-    /// First sequence of the next piece; 0 after the last.
+    /// First sequence of the next chunk, or 0 if this is the last chunk.
     #[prost(uint64, tag = "2")]
     pub next: u64,
 }
 
-/// A snapshot of a group.
+/// A snapshot that is ready to be sent.
 #[derive(Debug)]
 pub struct Pinned {
-    /// Last entry it includes.
+    /// Index of the last entry that the snapshot includes.
     pub at: LogIndex,
-    /// State without messages.
+    /// The state without the messages.
     pub head: Head,
-    /// Messages, for streams.
+    /// The messages, if the group is a stream.
     pub messages: Option<Snapshot>,
 }
 
-/// Takes a snapshot of `group` at `mark`, for a server that has messages up to `have`.
+/// Takes a snapshot of `group` at `applied_state`, for a receiver that has the messages up to `have`. Returns `None` if
+/// no entry was applied yet.
 pub fn pin(group: &mut StreamGroup, mark: &Mark, have: Seq) -> Option<Pinned> {
     let at = mark.at?.index;
     let mut state = group.checkpoint();
@@ -112,7 +125,7 @@ pub fn pin(group: &mut StreamGroup, mark: &Mark, have: Seq) -> Option<Pinned> {
     })
 }
 
-/// Reads messages from `from` on, without damaged ones, which their store reports.
+/// Reads the chunk that starts at sequence `from`. Skips corrupt messages, which the store reports itself.
 #[must_use]
 pub fn read(snapshot: &Snapshot, from: Seq) -> Piece {
     let (mut piece, mut batch, mut bytes) = (Piece::default(), BatchBuilder::default(), 0);
@@ -157,7 +170,8 @@ fn run(batch: Batch) -> Run {
     }
 }
 
-/// Last message before any damage in `store`; a copy begins after it.
+/// Returns the last sequence before the first corrupt message in `store`, or the last sequence if none is corrupt. A
+/// snapshot transfer starts after it.
 #[must_use]
 pub fn whole(store: &dyn MsgStore) -> Seq {
     let last = store.state().last_seq;
@@ -165,7 +179,7 @@ pub fn whole(store: &dyn MsgStore) -> Seq {
     damaged.map_or(last, |whole| whole.min(last))
 }
 
-/// Removes messages after `have`, and those that `head` does not have.
+/// Removes the messages after `have`, and those that are deleted according to `head`.
 pub fn trim(store: &mut dyn MsgStore, head: &Head, have: Seq) {
     store.truncate(have);
     store.set_limits(Limits::default(), &mut Unheard);
@@ -191,10 +205,10 @@ pub fn trim(store: &mut dyn MsgStore, head: &Head, have: Seq) {
     }
 }
 
-/// Appends copied messages as part of entry `at`.
+/// Appends received messages as part of log entry `at`.
 ///
 /// # Errors
-/// When a message came damaged.
+/// When a received message is corrupt.
 pub fn add(store: &mut dyn MsgStore, runs: Vec<Run>, at: LogIndex) -> Result<(), String> {
     for run in runs {
         let first = Seq(run.first);
@@ -208,10 +222,10 @@ pub fn add(store: &mut dyn MsgStore, runs: Vec<Run>, at: LogIndex) -> Result<(),
     Ok(())
 }
 
-/// Applies the copied state, once all messages are stored. Returns its log position.
+/// Installs the state in `head`, once all messages are stored. Returns the applied state of the snapshot.
 ///
 /// # Errors
-/// When the state came damaged.
+/// When the received state is corrupt.
 pub fn take_over(group: &mut StreamGroup, head: &Head, now: Now) -> Result<Mark, String> {
     let (state, mark, at) = head.read()?;
     group.store().skip_to(Seq(head.last_seq), head.last_ts_ns);

@@ -1,4 +1,4 @@
-//! A raft group over openraft: start, propose, stop. openraft does elections, commits and snapshots.
+//! A single-member raft group over openraft, which handles elections, commits and snapshots.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -22,13 +22,13 @@ const SNAPSHOT_ENTRIES: u64 = 1_000;
 /// Longest wait for a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 
-/// Why a group does not start.
+/// Why a group failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Its log cannot be read.
+    /// The log cannot be read.
     #[error("the group's log cannot be read: {0}")]
     Log(#[from] io::Error),
-    /// Raft refuses.
+    /// openraft returned an error.
     #[error("raft: {0}")]
     Raft(String),
 }
@@ -51,8 +51,8 @@ impl<M: Machine> Debug for RaftGroup<M> {
 }
 
 impl<M: Machine> RaftGroup<M> {
-    /// Starts member `id` of a group of one with the log `log`, and waits until it leads. `machine` must be empty: it
-    /// is restored from the snapshot and the log.
+    /// Starts member `id` of a single-member group on `log`, and waits until it is the leader. `machine` must be empty:
+    /// it is restored from the snapshot and the log.
     ///
     /// # Errors
     /// [`StartError`].
@@ -84,10 +84,10 @@ impl<M: Machine> RaftGroup<M> {
         Ok(Self { raft, machine })
     }
 
-    /// Proposes a command; returns the machine's answer once it is committed and applied.
+    /// Proposes a command, and returns the state machine's response once the command is committed and applied.
     ///
     /// # Errors
-    /// [`WriteError`]; whether it was committed is not known then.
+    /// [`WriteError`]. The command may or may not have been committed.
     pub async fn propose(&self, command: Vec<u8>) -> Result<Vec<u8>, WriteError> {
         let written = self
             .raft
@@ -97,10 +97,10 @@ impl<M: Machine> RaftGroup<M> {
         Ok(written.data.0)
     }
 
-    /// Waits until everything committed before is applied here.
+    /// Waits until all previously committed entries are applied locally.
     ///
     /// # Errors
-    /// [`WriteError`] when this member does not lead.
+    /// [`WriteError`] when this member is not the leader.
     pub async fn read_barrier(&self) -> Result<(), WriteError> {
         self.raft
             .ensure_linearizable(openraft::raft::ReadPolicy::ReadIndex)
@@ -109,7 +109,7 @@ impl<M: Machine> RaftGroup<M> {
             .map_err(|e| WriteError(e.to_string()))
     }
 
-    /// Calls `look` with the current machine.
+    /// Calls `read` with the state machine.
     pub fn with<T>(&self, look: impl FnOnce(&M) -> T) -> T {
         self.machine.with(look)
     }
@@ -133,7 +133,7 @@ impl<M: Machine> RaftGroup<M> {
             .map_err(|e| fail(e.to_string()))
     }
 
-    /// Ends this member; its log stays.
+    /// Stops this member. Its log remains on disk.
     pub async fn stop(&self) {
         let _ended = self.raft.shutdown().await;
     }

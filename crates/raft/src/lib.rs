@@ -1,8 +1,8 @@
-//! The log between decisions and state: proposed entries are committed, then applied, in the same order everywhere.
+//! Replicated and single-server logs: proposed entries are committed, then applied in the same order on every server.
 //!
-//! A driver proposes entries, and this crate reports when they are committed. [`Solo`] is the log of a single server,
-//! which commits an entry when the store's journal has it. [`RaftGroup`] and [`member`] use openraft over the same
-//! journal. Knows no sockets.
+//! A *driver* is the owner of a log, for example a stream's task. It proposes entries, and this crate reports when they
+//! are committed. [`Solo`] is the log of a single server, which commits an entry once the store's journal has it.
+//! [`RaftGroup`] and [`member`] run openraft over the same journal. The crate opens no sockets.
 #![forbid(unsafe_code)]
 
 mod checkpoints;

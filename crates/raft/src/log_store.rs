@@ -1,4 +1,4 @@
-//! The log of a raft group on the store's journal, as openraft wants it. Answers from memory, writes through.
+//! openraft's log storage for a single-member group. Reads from memory, and writes through to the store's journal.
 
 use std::fmt::Debug;
 use std::io;

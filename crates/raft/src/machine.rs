@@ -1,4 +1,4 @@
-//! Applies a group's committed entries, with the adapter through which openraft drives it.
+//! The state machine of a single-member group, and its adapter for openraft.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,10 +14,10 @@ use crate::types::{Command, LogId, Membership, Snapshot, SnapshotMeta, Types};
 
 /// A state machine: applying the same commands in the same order gives the same state everywhere.
 pub trait Machine: Send + Debug + 'static {
-    /// Applies a committed command and returns the answer for its proposer. Cannot fail.
+    /// Applies a committed command and returns the response for its proposer. Cannot fail.
     fn apply(&mut self, command: &[u8]) -> Vec<u8>;
 
-    /// The whole state.
+    /// Serializes the complete state.
     fn snapshot(&self) -> Vec<u8>;
 
     /// Restores the state of a snapshot.
@@ -72,7 +72,7 @@ impl<M: Machine> Driven<M> {
         }
     }
 
-    /// Calls `look` with the machine.
+    /// Calls `read` with the state machine.
     pub(crate) fn with<T>(&self, look: impl FnOnce(&M) -> T) -> T {
         look(&self.inner.lock().machine)
     }

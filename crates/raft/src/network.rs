@@ -1,4 +1,4 @@
-//! Network of a group with a single member, where nobody else can be reached.
+//! The network of a single-member group, on which every call fails.
 
 use std::future::Future;
 
@@ -12,7 +12,6 @@ use openraft::raft::{
 
 use crate::types::{NodeId, Snapshot, Types, Vote};
 
-/// Fails for every member.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Alone;
 

@@ -1,5 +1,5 @@
-//! Connects a replicated stream with its raft member: passes events to the stream and its proposals to the member, and
-//! decides when the replica leads. Uses no runtime and no clock, so that the server and simulations share it.
+//! Connects a replicated stream to its raft member: applies the member's events to the stream, submits the stream's
+//! proposals, and tracks leadership. Uses no runtime and no clock, so the server and the simulation share it.
 
 use natterjack_jetstream::{Effects, Now, Outcome, Proposal, StreamGroup, Ticket};
 use natterjack_store::{Committed, LogIndex, seeded};
@@ -7,10 +7,10 @@ use openraft::AsyncRuntime;
 
 use crate::member::{Event, Flight, Member, Refusal, What};
 
-/// Role of a stream in its raft group. The caller owns the stream and the member.
+/// The role of a stream in its raft group. The caller owns the stream and the member.
 #[derive(Debug)]
 pub struct Replica {
-    /// Term in which it leads.
+    /// The term in which this replica is the leader.
     leads: Option<u64>,
     /// Number of proposals so far, in all terms.
     proposals: u64,
@@ -27,7 +27,7 @@ impl Replica {
         }
     }
 
-    /// Term in which this replica leads; only then may it decide anything.
+    /// The term in which this replica is the leader. Only a leader may accept writes.
     #[must_use]
     pub const fn leads(&self) -> Option<u64> {
         self.leads
@@ -109,7 +109,7 @@ impl Replica {
         }
     }
 
-    /// Makes `group` a follower again if it leads. Returns the requests that fail with the leadership.
+    /// Makes `group` a follower if it is the leader. Returns the requests that fail because of that.
     pub fn step_down(&mut self, group: &mut StreamGroup, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {
         match self.leads.take() {
             Some(_) => group.step_down(fx),
@@ -117,7 +117,7 @@ impl Replica {
         }
     }
 
-    /// Proposes the group's decisions.
+    /// Submits all pending proposals of `group`, if it is the leader.
     pub fn propose<Rt: AsyncRuntime>(&mut self, group: &mut StreamGroup, member: &Member<Rt>, now: Now) {
         while self.leads.is_some()
             && let Some(proposal) = group.take_proposal(now)
@@ -126,7 +126,7 @@ impl Replica {
         }
     }
 
-    /// Proposes one decision of the group.
+    /// Submits one proposal of `group`. Does nothing on a follower.
     pub fn send<Rt: AsyncRuntime>(
         &mut self,
         group: &mut StreamGroup,

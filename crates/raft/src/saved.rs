@@ -1,5 +1,5 @@
-//! Durable state of a raft group: vote, log and snapshot, stored as changes in the store's journal and a checkpoint.
-//! Decides nothing.
+//! Durable state of a single-member group: vote, log and snapshot, stored as a checkpoint plus later changes in the
+//! journal.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -55,7 +55,7 @@ fn invalid(error: serde_json::Error) -> io::Error {
 }
 
 impl Saved {
-    /// Reads a group back.
+    /// Loads the checkpoint and replays the changes after it.
     pub(crate) fn open(mut log: Log) -> io::Result<Self> {
         let whole: Whole = match log.checkpoint() {
             Some((_, bytes)) => serde_json::from_slice(bytes).map_err(invalid)?,

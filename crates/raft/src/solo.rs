@@ -1,18 +1,18 @@
-//! The log of a group with one server: an entry is committed when the journal has it.
+//! The log of an unreplicated group: an entry is committed once the journal has it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use natterjack_store::{AppendError, Completion, EntryBody, Log, LogIndex};
 
-/// Why an entry was not taken.
+/// Why a proposal was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// The log accepts nothing.
+    /// The log rejected the append.
     #[error(transparent)]
     Append(#[from] AppendError),
 }
 
-/// The log of a group of one.
+/// The log of an unreplicated group.
 #[derive(Debug)]
 pub struct Solo {
     log: Option<Log>,
@@ -29,7 +29,7 @@ impl Solo {
         }
     }
 
-    /// A log that commits entries at once and stores nothing: for streams in memory.
+    /// A log that commits entries immediately and stores nothing, for memory streams.
     #[must_use]
     pub const fn volatile() -> Self {
         Self {
@@ -38,11 +38,12 @@ impl Solo {
         }
     }
 
-    /// Proposes an entry. `done` runs once when it is committed or has failed, in the order of proposals, from any thread;
-    /// for volatile logs before this returns. `relaxed` entries are committed once written, without waiting for the disk.
+    /// Proposes an entry. `done` runs once when the entry is committed or has failed, in proposal order and on any
+    /// thread. For a volatile log it runs before this returns. A `relaxed` entry is committed once it is written,
+    /// without waiting for a sync.
     ///
     /// # Errors
-    /// When the log accepts nothing; `done` does not run then.
+    /// When the log rejects the append. `done` does not run then.
     pub fn propose(
         &self,
         body: EntryBody,
@@ -59,7 +60,7 @@ impl Solo {
         }
     }
 
-    /// Accepts messages again after refused ones, once nothing is in flight.
+    /// Accepts messages again after a rejection. Call it once nothing is in flight.
     pub fn resume(&self) {
         if let Some(log) = &self.log {
             log.resume();
@@ -85,7 +86,7 @@ impl Solo {
         self.log.as_ref().is_some_and(Log::is_pinning)
     }
 
-    /// Releases all entries of the group, which was deleted.
+    /// Releases all entries of a deleted group.
     pub fn release(&self) {
         if let Some(log) = &self.log {
             log.release();

@@ -1,4 +1,4 @@
-//! Types that openraft wants for this use of it.
+//! openraft's type configuration for a single-member group.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Number of a server in a group.
+/// Id of a server in a group.
 pub type NodeId = u64;
 
 /// An entry's content, opaque to raft.
@@ -36,7 +36,7 @@ impl<'de> Deserialize<'de> for Command {
 }
 
 openraft::declare_raft_types!(
-    /// The types of all groups.
+    /// The type configuration of [`RaftGroup`](crate::RaftGroup).
     pub Types:
         D = Command,
         R = Command,

@@ -1,5 +1,5 @@
-//! Clients of a stream: publishers that send a message again, with its id, until they are told that it is stored, and consumers that
-//! acknowledge most of what they get. All clients act as official ones do.
+//! Simulated clients, which behave like the official ones: publishers that retry a message with the same id until it is
+//! acknowledged, and subscribers that acknowledge most deliveries.
 
 use natterjack_jetstream::{Command, Incoming};
 use natterjack_jsapi::ack::AckSubject;
@@ -11,14 +11,14 @@ use crate::streams::{Kind, Spec, consumer};
 use crate::time::{chance, ms, now, pass, random, us, within};
 use crate::world::World;
 
-/// The sequence a PubAck tells.
+/// Parses the sequence of a successful PubAck.
 fn told_seq(answer: &str) -> Option<u64> {
     let (_, rest) = answer.split_once(r#""seq":"#)?;
     let seq = rest.split([',', '}']).next()?.parse().ok()?;
     (seq > 0 && !answer.contains(r#""error""#)).then_some(seq)
 }
 
-/// Publishes through `home`, and gives the sequence if the acknowledgement comes in time.
+/// Publishes through server `home`, and returns the sequence if the PubAck arrives in time.
 async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option<u64> {
     let mut letters = world.client(format!("pub.{}.{id}", spec.id), home);
     pass(us(50 + random(300))).await;
@@ -41,7 +41,7 @@ async fn publish(world: &World, spec: &Spec, home: ServerId, id: &str) -> Option
     told_seq(&answer.payload)
 }
 
-/// Publishes messages one behind the other until `is_over`.
+/// Publishes messages one after another until `is_over`.
 pub(crate) async fn publisher(
     world: World,
     spec: Spec,
@@ -72,7 +72,7 @@ pub(crate) async fn publisher(
 pub(crate) fn create(world: &World, spec: &Spec, name: &str) -> bool {
     let exists = world.lead(spec.id, |site, now| {
         let exists = site.group.consumers().lookup(name).is_some();
-        // The server's API makes one consumer at a time as well.
+        // The server's API also creates one consumer at a time.
         if !exists && site.group.is_settled() {
             let command = site.group.prepare_consumer(name.into(), consumer(name), now);
             site.group.propose(command, None);
@@ -83,7 +83,7 @@ pub(crate) fn create(world: &World, spec: &Spec, name: &str) -> bool {
     exists == Some(true)
 }
 
-/// Takes messages from a consumer until the run ends.
+/// Pulls messages from a consumer until the run ends.
 pub(crate) async fn subscriber(world: World, spec: Spec, name: String, number: u64) {
     let inbox = format!("in.{}.{name}.{number}", spec.id);
     loop {
@@ -114,7 +114,7 @@ pub(crate) async fn subscriber(world: World, spec: Spec, name: String, number: u
     }
 }
 
-/// Acknowledges most deliveries, and asks for that to be confirmed.
+/// Acknowledges most deliveries, and requests a confirmation of each ack.
 fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &str) {
     let Some(ack) = AckSubject::parse(reply.as_bytes()) else {
         return;
@@ -140,7 +140,7 @@ fn acknowledge(world: &World, spec: &Spec, home: ServerId, name: &str, reply: &s
     });
 }
 
-/// Purges and deletes now and then until `is_over`.
+/// Occasionally purges or deletes messages until `is_over`.
 pub(crate) async fn cleaner(world: World, spec: Spec, is_over: impl Fn() -> bool + Send + 'static) {
     while !is_over() && !world.checks().is_broken() {
         pass(ms(300 + random(1500))).await;

@@ -1,4 +1,5 @@
-//! The disk of a server, with the store on it. It outlives the server: a power cut leaves what was forced out, and any part of the rest.
+//! A server's disk, with the store on it. It outlives the server: a power cut keeps all synced writes, and any part of
+//! the unsynced ones.
 
 mod catalog;
 mod log;
@@ -23,7 +24,7 @@ use crate::time::{pass, random, spawn, us};
 
 const ROOT: &str = "/store";
 
-/// Files and segments are small, so that a run of seconds sees many of them.
+/// Small files and segments, so that a run of a few seconds creates many of them.
 fn options() -> StoreOptions {
     StoreOptions {
         journal_file_bytes: 64 * 1024,
@@ -35,23 +36,24 @@ fn options() -> StoreOptions {
 
 struct State {
     disk: SimDisk,
-    /// While the power is on.
+    /// `None` while the power is off.
     store: Option<Store>,
-    /// Counts power cuts: completions of an earlier life are not heard.
+    /// Incremented by each power cut or kill. Completions from an earlier generation are dropped.
     life: u64,
-    /// A write takes so long; at random when this is not set.
+    /// Duration of a write, or `None` for a random one.
     takes: Option<Duration>,
-    /// Something waits to be written; whether it is being written.
+    /// Whether writes are waiting for the next step of the store.
     waits: bool,
     is_writing: bool,
-    /// Whether the disk itself has failed. After power cuts alone no store may report damage.
+    /// Whether a disk fault was injected. After power cuts alone no store may report damage.
     is_harmed: bool,
-    /// Votes in files of their own, by group: the mistake that the one queue is there to prevent.
+    /// Votes by group for the mutant `vote-apart`, in which they overtake appends: the bug that the single write queue
+    /// prevents.
     votes: BTreeMap<u64, Vote>,
     catalog: Catalog,
 }
 
-/// The content of a disk; an empty one by default.
+/// The content of a disk. The default is an empty disk.
 #[derive(Default)]
 pub(crate) struct Image(SimDisk, Catalog);
 
@@ -132,7 +134,7 @@ impl ServerDisk {
             .count()
     }
 
-    /// Cuts the power while `work` writes; no completion of it arrives.
+    /// Cuts the power at a random point of the writes of `work`. None of them reports its completion.
     pub(crate) fn power_cut(&self, work: impl FnOnce()) {
         let (store, disk) = {
             let mut state = self.state.lock();
@@ -149,7 +151,7 @@ impl ServerDisk {
         self.state.lock().disk = disk.crash(cut, Crash::Seed(random(u64::MAX)));
     }
 
-    /// Ends the process; the machine goes on, and writes what it was given.
+    /// Kills the process. The machine keeps running, so all issued writes survive.
     pub(crate) fn kill(&self) {
         let store = {
             let mut state = self.state.lock();
@@ -160,11 +162,12 @@ impl ServerDisk {
             state.disk = disk.crash(disk.operations(), Crash::Keep);
             store
         };
-        // A member that waits for a vote to be written would never end. This writes to no disk that anybody reads.
+        // Otherwise a member that waits for a vote to be written would never stop. This step writes to the discarded
+        // disk.
         store.step();
     }
 
-    /// Lets each write take so long from now on.
+    /// Makes each write take `latency` from now on.
     pub(crate) fn stall(&self, takes: Duration) {
         self.state.lock().takes = Some(takes);
     }
@@ -176,7 +179,7 @@ impl ServerDisk {
         state.disk.set_faults(Faults::default());
     }
 
-    /// Fails the next sync; its data stay in doubt for ever.
+    /// Makes the next sync fail. Whether its data is durable stays undefined.
     pub(crate) fn fail_sync(&self) {
         self.state.lock().is_harmed = true;
         self.state.lock().disk.set_faults(Faults {
@@ -185,7 +188,7 @@ impl ServerDisk {
         });
     }
 
-    /// Lets one of the next reads give older content.
+    /// Makes one of the next reads return stale content.
     pub(crate) fn read_stale(&self) {
         self.state.lock().is_harmed = true;
         let stale = Stale {
@@ -214,7 +217,7 @@ impl ServerDisk {
         self.checks.votes.lock().lost(self.me);
     }
 
-    /// Drops everything: the run is over.
+    /// Frees everything at the end of a run.
     pub(crate) fn clear(&self) {
         let mut state = self.state.lock();
         state.disk = SimDisk::default();
@@ -223,7 +226,7 @@ impl ServerDisk {
         drop(store);
     }
 
-    /// Damages one file while the power is off: flips a bit of it, or removes it. Gives which.
+    /// Damages one file while the power is off, by flipping a bit or removing the file. Returns a description.
     pub(crate) fn damage(&self) -> String {
         self.state.lock().is_harmed = true;
         let disk = self.state.lock().disk.clone();
@@ -242,7 +245,7 @@ impl ServerDisk {
         format!("{} flipped at {byte} of {len}", path.display())
     }
 
-    /// Notes that something waits to be written, and completes it after a while.
+    /// Schedules the pending writes to complete after the disk's latency.
     pub(crate) fn write(&self) {
         let mut state = self.state.lock();
         state.waits = true;
@@ -273,7 +276,7 @@ impl ServerDisk {
         }
     }
 
-    /// Only members that run receive completions.
+    /// Wraps `done` so that it is dropped if the server stops first.
     fn heard(&self, done: Done) -> Done {
         let (disk, life) = (self.clone(), self.state.lock().life);
         Box::new(move |outcome| {

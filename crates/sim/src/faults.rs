@@ -1,4 +1,5 @@
-//! Faults by seed. Each run has its own choice of kinds: some mistakes show only while nothing else happens.
+//! Seeded fault injection. Each run enables a random subset of the fault kinds, since some bugs show only while nothing
+//! else happens.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,15 +19,17 @@ use crate::world::World;
 const FOUND: Duration = ms(5_000);
 /// Time in which the journals fill up during a long absence.
 const JOURNAL_FILLS: Duration = ms(40_000);
-/// Time in which a full one must release the missed entries: that takes up to five checkpoints, 10 s apart.
+/// Time within which a full journal must purge the entries that the absent server missed. That takes up to five
+/// checkpoints, 10 s apart.
 const JOURNAL_RELEASES: Duration = ms(60_000);
-/// Files of a full journal. The store aims at two.
+/// Number of files at which a journal counts as full. The store aims for two.
 const JOURNAL_FULL: usize = 5;
 const INTERRUPTED_ELECTIONS: usize = 4;
 
 static ABSENCES: AtomicBool = AtomicBool::new(false);
 
-/// Has servers stay away for seconds in all runs from now on, while the others drop the entries that these lack.
+/// Enables long outages in all later runs: a server stays down for seconds, while its peers purge the entries that it
+/// lacks.
 pub fn allow_absences() {
     ABSENCES.store(true, Ordering::Relaxed);
 }
@@ -41,7 +44,7 @@ enum Fault {
     PowerCut,
     Blackout,
     Kill,
-    /// A server stays away for so long that the others drop the entries that it lacks.
+    /// A server stays down so long that its peers purge the entries that it lacks.
     Leave,
     Isolate,
     CutOneWay,
@@ -69,12 +72,12 @@ const ALL: [Fault; 12] = [
     Fault::FailSync,
 ];
 
-/// Faults that last.
+/// Faults that are still in effect.
 #[derive(Debug, Default)]
 pub(crate) struct Outages {
-    /// A server that is off, and does not come back before this time.
+    /// A server that is down, and does not restart before this time.
     away: Option<(ServerId, Duration)>,
-    /// Servers that write nothing any more before they are started again.
+    /// Servers whose sync has failed, and which write nothing until they restart.
     sick: BTreeSet<ServerId>,
     /// The server whose disk was damaged last, and when.
     damaged: Option<(ServerId, Duration)>,
@@ -95,7 +98,7 @@ impl Outages {
         self.heal(world).await;
     }
 
-    /// Ends all faults but the absence of a server that is to be away longer.
+    /// Ends all faults, except a long outage that is not over yet.
     async fn heal(&mut self, world: &World) {
         world.checks().note(format_args!("all is repaired"));
         world.network().heal();
@@ -112,7 +115,7 @@ impl Outages {
     }
 }
 
-/// Keeps a replica down under full load, and checks that the others do not keep all its entries.
+/// Keeps a replica down under full load, and checks that its peers do not retain the log for it without limit.
 pub(crate) async fn long_absence(world: &World) -> Option<()> {
     let stream = any(world.streams())?.id;
     let (absent, _) = any(world.sites(stream))?;
@@ -132,7 +135,7 @@ pub(crate) async fn long_absence(world: &World) -> Option<()> {
     Some(())
 }
 
-/// Cuts all power while votes are being written, which takes too short a time for random faults to hit.
+/// Cuts all power while votes are being written, a window too short for random faults to hit.
 pub(crate) async fn interrupt_elections(world: &World) {
     for _ in 0..INTERRUPTED_ELECTIONS {
         hand_over(world, world.any_server());
@@ -149,7 +152,7 @@ async fn blackout(world: &World) {
     }
 }
 
-/// Lets things fail, and `operator` act, for `time`.
+/// Injects faults and lets `operator` act for `time`.
 pub(crate) async fn fail(world: &World, operator: &mut Operator, time: Duration, pace: Pace) {
     let kinds: Vec<Fault> = ALL.into_iter().filter(|_| chance(50)).collect();
     let mut kinds = if kinds.is_empty() { ALL.to_vec() } else { kinds };
@@ -163,7 +166,7 @@ pub(crate) async fn fail(world: &World, operator: &mut Operator, time: Duration,
     world.checks().note(format_args!("faults: {kinds:?}"));
     let (mut outages, mut left) = (Outages::default(), time);
     while !left.is_zero() && !world.checks().is_broken() {
-        // Changes of members take milliseconds, so some faults have to follow them closely.
+        // Membership changes take milliseconds, so some faults have to follow them closely.
         let wait = ms(if chance(25) { random(30) } else { 100 + random(900) });
         *world.lull().lock() = pace.lull(wait);
         pass(wait).await;
@@ -214,7 +217,7 @@ async fn begin(world: &World, fault: Fault, outages: &mut Outages) {
     }
 }
 
-/// Hands the consumers of a stream to other servers.
+/// Moves consumers of a random stream to other servers.
 pub(crate) fn move_consumer(world: &World) -> Option<()> {
     let spec = any(world.streams())?;
     for (_, site) in world.sites(spec.id) {
@@ -228,7 +231,7 @@ pub(crate) fn move_consumer(world: &World) -> Option<()> {
     })?
 }
 
-/// Hands a stream or the meta group to server `to`.
+/// Transfers the leadership of a stream or the meta group to server `to`.
 fn hand_over(world: &World, to: ServerId) -> Option<()> {
     let (server, member) = if chance(20) {
         world

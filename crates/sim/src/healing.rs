@@ -1,4 +1,5 @@
-//! The end of a run: once faults have ended, the cluster must return to its configuration, go on, and have kept its promises.
+//! The end of a run: once all faults have ended, the cluster must converge to its configuration, make progress, and
+//! have lost nothing that it acknowledged.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -13,9 +14,9 @@ use crate::streams::{Kind, Spec};
 use crate::time::{ms, now};
 use crate::world::World;
 
-/// Time for each step of the recovery.
+/// Timeout of each step of the recovery.
 const TIMEOUT: Duration = ms(60_000);
-/// Messages that each stream must take after the faults.
+/// Number of messages that each stream must accept after the faults.
 const PUBLISHED_MIN: usize = 20;
 
 fn require(holds: bool, otherwise: &str) -> Held {
@@ -105,7 +106,7 @@ fn describe(world: &World) -> String {
     text
 }
 
-/// Whether a server runs and has all data that the others count on.
+/// Whether a server is running and has all data that its peers rely on.
 pub(crate) fn is_intact(world: &World, id: ServerId) -> bool {
     let Some(server) = world.server(id) else {
         return false;
@@ -184,7 +185,7 @@ fn agree(world: &World) -> Held {
     require(world.streams().iter().all(is_same), "replicas do not agree")
 }
 
-/// Whether no consumer has anything left.
+/// Checks that no consumer has pending or unacknowledged messages.
 fn is_drained(world: &World) -> Held {
     for spec in world.streams() {
         for name in spec.consumers() {
@@ -203,7 +204,7 @@ fn is_drained(world: &World) -> Held {
     Ok(())
 }
 
-/// Compares replicas with the answers that clients got.
+/// Compares the replicas with the responses that clients received.
 fn compare(world: &World) {
     let checks = world.checks();
     for spec in world.streams() {

@@ -1,5 +1,6 @@
-//! Clusters in one process and in virtual time. The control plane, raft members, streams and stores are the code that ships; disks,
-//! network, clocks, clients and the operator are simulated by seed. The same seed gives the same run.
+//! Deterministic simulation of a cluster, in one process and in virtual time. The control plane, raft members, streams
+//! and stores are production code; disks, network, clocks, clients and the operator are simulated. A seed always
+//! produces the same run.
 #![forbid(unsafe_code)]
 
 mod checks;

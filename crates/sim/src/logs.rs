@@ -1,4 +1,4 @@
-//! Adds the log lines of the shipped code to the trace of a run.
+//! Adds the log lines of the production code to the trace of a run.
 
 use std::fmt;
 use std::sync::Arc;

@@ -14,38 +14,39 @@ use parking_lot::Mutex;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Clusters in virtual time, with faults by seed
+/// Simulate clusters in virtual time, with seeded faults
 #[derive(Debug, Parser)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 struct Arguments {
-    /// Seeds to run: 200 if not given, or as many as each mistake may take
+    /// Number of seeds to run [default: 200, or each mutant's own limit]
     #[arg(long)]
     seeds: Option<u64>,
-    /// The first of them
+    /// First seed to run
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Begin no further seed after so many seconds
+    /// Start no new seed after this many seconds
     #[arg(long)]
     seconds: Option<u64>,
-    /// One seed only
+    /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Have servers stay away for seconds, too
+    /// Keep servers down for seconds in every seed
     #[arg(long)]
     absences: bool,
-    /// Have publishers send fast all the time in every seed, not only around faults
+    /// Publish at full rate all the time in every seed, not only around faults
     #[arg(long)]
     steady: bool,
-    /// Write what happens in a seed, step by step
+    /// Print the steps of the seed given with --seed
     #[arg(long)]
     trace: bool,
-    /// Go on after a seed that failed
+    /// Continue after a failed seed
     #[arg(long)]
     keep_going: bool,
-    /// Runs at a time; as many as there are cores if not given
+    /// Number of parallel runs [default: number of cores]
     #[arg(long)]
     jobs: Option<usize>,
-    /// Make these mistakes on purpose, one at a time; `all` makes each that seeds have shown, and every one must be noticed
+    /// Enable these deliberate bugs one at a time, and fail unless each is detected; `all` selects every bug that some
+    /// seed is known to detect
     #[arg(long, value_delimiter = ',')]
     mutant: Vec<String>,
 }
@@ -57,17 +58,17 @@ impl Arguments {
     }
 }
 
-/// Seeds that are run when nobody says how many.
+/// Default number of seeds.
 const SEEDS: u64 = 200;
 
-/// Seeds in which a stream was forfeited.
+/// Number of seeds in which a stream was forfeited.
 static FORFEITED: AtomicU64 = AtomicU64::new(0);
 
 fn say(text: std::fmt::Arguments<'_>) {
     let _nobody_reads = writeln!(io::stdout().lock(), "{text}");
 }
 
-/// Runs seeds until one fails. Gives how many ran, and what failed.
+/// Runs seeds until one fails. Returns the number of runs, and the reports of the failed ones.
 fn run_all(arguments: &Arguments, mutant: Option<&'static Mutant>, is_quiet: bool) -> (u64, Vec<Report>) {
     let (next, done, stop) = (AtomicU64::new(0), AtomicU64::new(0), AtomicBool::new(false));
     let failed = Mutex::new(Vec::new());
@@ -128,7 +129,7 @@ fn one(arguments: &Arguments, seed: u64) -> bool {
     broken.is_none()
 }
 
-/// Makes each mistake, and tells how soon it was noticed.
+/// Runs each selected mutant, and reports which seed detected it.
 fn make_mistakes(arguments: &Arguments) -> bool {
     let (mut are_noticed, mut count) = (true, 0);
     let is_all = arguments.mutant.iter().any(|name| name == "all");

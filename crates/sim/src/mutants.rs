@@ -1,16 +1,16 @@
-//! Mistakes that are made on purpose, one at a time, to see that the checks notice. Some are in the simulated surroundings, the others in the
-//! code that ships: there they are compiled only for simulations.
+//! Mutants: deliberate bugs, enabled one at a time to verify that the checks detect them. Some are in the simulated
+//! environment. The others are in production code, where they are compiled only for simulations.
 
 use std::cell::Cell;
 
-/// One mistake.
+/// A deliberate bug.
 #[derive(Debug, Clone, Copy)]
 pub struct Mutant {
-    /// Its name.
+    /// The name to pass to `--mutant`.
     pub name: &'static str,
-    /// The mistake.
+    /// A description of the bug.
     pub what: &'static str,
-    /// It is noticed within so many seeds; `None` if no seed has shown it yet.
+    /// The number of seeds within which the bug is detected, or `None` if no seed has detected it yet.
     pub seeds: Option<u64>,
 }
 
@@ -24,7 +24,7 @@ const fn unnoticed(name: &'static str, what: &'static str) -> Mutant {
     Mutant { name, what, seeds }
 }
 
-/// All mistakes.
+/// All mutants.
 pub const MUTANTS: &[Mutant] = &[
     noticed(
         "append-unsynced",
@@ -191,8 +191,8 @@ pub const MUTANTS: &[Mutant] = &[
     ),
     // `tests/leaving.rs` of `natterjack-store` covers this one.
     unnoticed("damage-uncounted", "damaged messages leave with 0 bytes"),
-    // None of the first dozen seeds shows these mistakes, nor for some of them the first 60. Tests of `natterjack-raft` cover
-    // `epochs-mixed`, `vote-apart`, `doubts-ignored` and `raft-purges`.
+    // None of the first dozen seeds detects these mutants, nor for some of them the first 60. Tests of
+    // `natterjack-raft` cover `epochs-mixed`, `vote-apart`, `doubts-ignored` and `raft-purges`.
     unnoticed("epochs-mixed", "a copy that was given up joins the promoted one"),
     unnoticed(
         "vote-apart",
@@ -231,7 +231,7 @@ thread_local! {
     static MADE: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
-/// Has this thread make the mistake, and no other.
+/// Enables `mutant` on this thread, and disables any other.
 pub fn make(mutant: Option<&Mutant>) {
     let name = mutant.map(|mutant| mutant.name);
     MADE.set(name);
@@ -239,7 +239,7 @@ pub fn make(mutant: Option<&Mutant>) {
     natterjack_store::seeded::make(name);
 }
 
-/// Whether this mistake is made.
+/// Whether the mutant `name` is enabled.
 pub(crate) fn has(name: &str) -> bool {
     MADE.get() == Some(name)
 }

@@ -1,4 +1,4 @@
-//! The network between servers: messages take their time, overtake each other, are lost, or do not pass in one direction.
+//! The network between servers: messages are delayed, reordered or lost, and links can be cut in one direction.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 
 use crate::time::{chance, ms, pass, random, us};
 
-/// A transport gives an answer up after this long.
+/// Time after which a call whose message was lost fails.
 const LOST: Duration = ms(300);
 
 #[derive(Debug, Default)]
 struct Links {
-    /// Nothing passes from the one to the other.
+    /// Cut links, as pairs of sender and receiver.
     cut: BTreeSet<(ServerId, ServerId)>,
-    /// So many of 100 messages are lost.
+    /// Percentage of messages that are lost.
     loss: u64,
-    /// Messages take up to this long, milliseconds.
+    /// Maximum additional delay of a message, in milliseconds.
     slow: u64,
 }
 
@@ -31,7 +31,7 @@ impl Network {
         self.0.lock().cut.insert((from, to));
     }
 
-    /// Nothing passes between `id` and `others`.
+    /// Partitions `id` from `others`.
     pub(crate) fn isolate(&self, id: ServerId, others: impl Iterator<Item = ServerId>) {
         for other in others.filter(|other| *other != id) {
             self.cut(id, other);
@@ -52,15 +52,15 @@ impl Network {
         !self.0.lock().cut.contains(&(from, to))
     }
 
-    /// Whether both hear each other.
+    /// Whether messages pass in both directions.
     pub(crate) fn connects(&self, one: ServerId, other: ServerId) -> bool {
         self.passes(one, other) && self.passes(other, one)
     }
 
-    /// Carries a message.
+    /// Simulates the transmission of one message.
     ///
     /// # Errors
-    /// When it is lost, after a while.
+    /// After a timeout, if the message is lost.
     pub(crate) async fn cross(&self, from: ServerId, to: ServerId) -> io::Result<()> {
         let (loss, slow) = {
             let links = self.0.lock();

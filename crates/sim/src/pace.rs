@@ -1,18 +1,18 @@
-//! How fast publishers send. Mistakes show in what is under way when a fault hits, and most of a run's time would go into the
-//! messages between faults. So in most runs publishers hurry only around faults; their groups also fall quiet in between.
+//! The publish rate. Bugs show in what is in flight when a fault hits, and messages between faults would take most of a
+//! run's time. So in most runs publishers send in bursts around faults, which also lets groups become idle in between.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use crate::time::{ms, now, random, us};
 
-/// Longest pause of a publisher that hurries, microseconds.
+/// Maximum pause of a publisher during a burst, in microseconds.
 const HURRIED_US: u64 = 20_000;
-/// Publishers hurry for so long before a fault or repair, and after it.
+/// How long a burst lasts before and after a fault or repair.
 const AROUND: Duration = ms(25);
-/// Longest pause between faults, milliseconds.
+/// Maximum pause of a publisher between bursts, in milliseconds.
 const LULL_MS: u64 = 1_000;
-/// One in so many seeds is steady.
+/// One in this many seeds uses [`Pace::Steady`].
 const STEADY_EVERY: u64 = 32;
 
 /// Pace of the publishers of a run.
@@ -35,7 +35,7 @@ impl Pace {
         }
     }
 
-    /// The time in which publishers are slow, when the next fault or repair comes after `wait`.
+    /// The period in which publishers are slow, if the next fault or repair comes after `wait`.
     pub(crate) fn lull(self, wait: Duration) -> Range<Duration> {
         match self {
             Self::Steady => Range::default(),

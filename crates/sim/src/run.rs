@@ -1,4 +1,5 @@
-//! One run: streams under load while things fail, then everything is repaired, and the cluster must heal, go on, and have kept its promises.
+//! One run: streams are under load while faults are injected. Then all faults end, and the cluster must recover without
+//! violating any invariant.
 
 use std::panic;
 use std::sync::Arc;
@@ -20,13 +21,13 @@ use crate::streams::{Kind, Spec};
 use crate::time::{any, chance, ms, spawn};
 use crate::world::World;
 
-/// Things fail for so long.
+/// Duration of the fault phase.
 const FAULTS: Duration = ms(9_000);
-/// Every so many seeds begin with a long absence of one server.
+/// One in this many seeds begins with a long outage of one server.
 const LONG_ABSENCE_EVERY: u64 = 128;
-/// Every so many seeds begin with power cuts during elections.
+/// One in this many seeds begins with power cuts during elections.
 const INTERRUPTED_ELECTIONS_EVERY: u64 = 16;
-/// Publishers of each stream. Beside a busy operator one is enough, and the run takes half the time.
+/// Publishers per stream. With a busy operator one is enough, which halves the time of a run.
 const PUBLISHERS: u64 = 3;
 
 /// Outcome of a run.
@@ -34,9 +35,9 @@ const PUBLISHERS: u64 = 3;
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// The broken rule, if one is.
+    /// The violated invariant, if any.
     pub broken: Option<String>,
-    /// A number that equal runs share.
+    /// A hash of the trace, which is the same for identical runs.
     pub fingerprint: u64,
     /// Messages acknowledged to publishers.
     pub published: usize,
@@ -48,7 +49,7 @@ pub struct Report {
     pub leaders: usize,
     /// Streams of which the operator destroyed or gave up every complete copy.
     pub forfeited: usize,
-    /// The run step by step, if it was asked for.
+    /// The steps of the run, if a trace was requested.
     pub trace: Vec<String>,
 }
 
@@ -56,7 +57,7 @@ thread_local! {
     static PANICS: Mutex<Vec<String>> = const { Mutex::new(Vec::new()) };
 }
 
-/// Has panics anywhere in a run break it, and say nothing by themselves. To be called once in a process.
+/// Installs a panic hook that fails the current run instead of printing. Call it once per process.
 pub fn catch_panics() {
     panic::set_hook(Box::new(|info| {
         let place = info.location().map(ToString::to_string).unwrap_or_default();

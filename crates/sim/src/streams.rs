@@ -1,4 +1,4 @@
-//! The streams of a run and their consumers, as the API makes them.
+//! The streams of a run and their consumers, configured as the API would create them.
 
 use natterjack_jetstream::Environment;
 use natterjack_jetstream::consumer::Names;
@@ -10,13 +10,13 @@ use natterjack_jsapi::stream::{Retention, StreamConfig, StreamRequest};
 /// A kind of stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It keeps everything.
+    /// Keeps all messages.
     Plain,
-    /// It keeps the last messages, and is purged.
+    /// Keeps the latest messages, and is purged occasionally.
     Limited,
-    /// A message leaves when its consumer is done with it.
+    /// Removes a message once its consumer has acknowledged it.
     WorkQueue,
-    /// A message leaves when all consumers are done with it.
+    /// Removes a message once all consumers have acknowledged it.
     Interest,
 }
 
@@ -24,10 +24,10 @@ pub(crate) enum Kind {
 pub(crate) const ACCOUNT: &str = "$G";
 /// The consumer with two replicas, which has a group of its own while its stream has more.
 pub(crate) const OWN_GROUP: &str = "own";
-/// The limited stream keeps so many messages.
+/// `max_msgs` of the limited stream.
 pub(crate) const LIMIT: u64 = 150;
 
-/// One stream.
+/// The specification of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Spec {
     /// Number in its name and subjects.
@@ -35,7 +35,7 @@ pub(crate) struct Spec {
     pub(crate) kind: Kind,
     /// Replicas at its creation.
     pub(crate) replicas: i64,
-    /// Whether it comes from the stores of some servers, at any moment of the run.
+    /// Whether the stream is imported into the stores of some servers, at a random moment of the run.
     pub(crate) is_imported: bool,
 }
 

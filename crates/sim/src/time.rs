@@ -1,4 +1,4 @@
-//! Virtual time and randomness of the run that this thread is in: both follow from the run's seed.
+//! Virtual time and randomness of the current thread's run. Both are determined by its seed.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) const fn us(n: u64) -> Duration {
     Duration::from_micros(n)
 }
 
-/// Lets so much time pass.
+/// Sleeps in virtual time.
 pub(crate) async fn pass(time: Duration) {
     let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
 }
@@ -24,27 +24,27 @@ pub(crate) fn now() -> Duration {
     SimInstant::now().elapsed_since_start()
 }
 
-/// A number below `below`, which is not 0.
+/// A random number less than `below`, which must not be 0.
 pub(crate) fn random(below: u64) -> u64 {
     SimRuntime::thread_rng().random_range(0..below)
 }
 
-/// Whether something happens that does in so many of 100 cases.
+/// Returns `true` with a probability of `percent`.
 pub(crate) fn chance(percent: u64) -> bool {
     random(100) < percent
 }
 
-/// Does `task` beside everything else.
+/// Spawns a detached task.
 pub(crate) fn spawn<T: Future<Output = ()> + Send + 'static>(task: T) {
     drop(SimRuntime::spawn(task));
 }
 
-/// The outcome of `task`, or nothing when it takes longer than `time`.
+/// Returns the output of `task`, or `None` if it takes longer than `time`.
 pub(crate) async fn within<T: Send>(time: Duration, task: impl Future<Output = T> + Send) -> Option<T> {
     SimRuntime::timeout(time, task).await.ok()
 }
 
-/// One of `items`, if there is any.
+/// Picks a random element of `items`.
 pub(crate) fn any<T>(items: impl IntoIterator<Item = T>) -> Option<T> {
     let items = Vec::from_iter(items);
     let at = usize::try_from(random(items.len().max(1) as u64)).ok()?;

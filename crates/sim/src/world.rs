@@ -1,4 +1,5 @@
-//! Machines with their disks and clocks, and the network between them. A server that loses power comes back with what its disk kept.
+//! Machines with their disks and clocks, and the network between them. A server that loses power restarts from what its
+//! disk kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -22,9 +23,9 @@ use crate::time::{any, ms, now, pass, random, spawn};
 /// Wall clock of a server.
 #[derive(Debug, Clone, Copy, Default)]
 struct Clock {
-    /// Ahead of the true time by so much, nanoseconds.
+    /// Offset from the true time, in nanoseconds.
     ahead: i64,
-    /// And by so much more each second.
+    /// Growth of the offset, in nanoseconds per second.
     drift: i64,
 }
 
@@ -32,7 +33,7 @@ struct Clock {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Machine {
     pub(crate) cluster: &'static str,
-    /// Whether it is gone for good, with its disk.
+    /// Whether the machine and its disk are permanently gone.
     pub(crate) is_destroyed: bool,
     /// Whether the operator has ever asked for its removal.
     pub(crate) was_removed: bool,
@@ -57,11 +58,11 @@ struct Shared {
     /// The last assignment in the trace.
     traced: Mutex<u64>,
     clients: Mutex<BTreeMap<String, Client>>,
-    /// The time in which publishers are slow.
+    /// The period in which publishers are slow.
     lull: Mutex<Range<Duration>>,
 }
 
-/// Everything there is. Clones share it.
+/// The whole simulated environment. Clones share it.
 #[derive(Clone)]
 pub(crate) struct World(Arc<Shared>);
 
@@ -90,7 +91,8 @@ impl World {
         &self.0.lull
     }
 
-    /// Adds a machine with a random name and an empty disk. Only the order of ids matters, so they are cut to be readable.
+    /// Adds a machine with a random name and an empty disk. Only the order of ids matters, so they are shortened for
+    /// readability.
     pub(crate) fn add(&self, cluster: &'static str) -> ServerId {
         let mut machines = self.0.machines.lock();
         let mut ids = std::iter::repeat_with(|| 10 + server_id(&format!("n{}", random(u64::MAX))) % 89);
@@ -184,7 +186,7 @@ impl World {
         self.0.servers.lock().values().cloned().collect()
     }
 
-    /// A server that takes itself for the meta leader.
+    /// A server that believes that it is the meta leader.
     pub(crate) fn meta_leader(&self) -> Option<Arc<Server>> {
         self.servers().into_iter().find(|server| server.meta.leads())
     }
@@ -232,7 +234,8 @@ impl World {
         Some(leaders.max_by_key(|(term, _)| *term)?.1.with(work))
     }
 
-    /// Offers a client's message to every replica that its server `home` reaches. `take` returns `None` where nobody subscribes.
+    /// Offers a client's message to every replica that its server `home` can reach. `handle` returns `None` on a
+    /// replica that does not subscribe to it.
     pub(crate) fn tell<T>(
         &self,
         home: ServerId,
@@ -260,7 +263,7 @@ impl World {
         }
     }
 
-    /// Ends a server, by a power cut or, with `is_killed`, by a signal.
+    /// Stops a server by a power cut or, with `is_killed`, by a signal.
     pub(crate) fn stop(&self, id: ServerId, is_killed: bool) {
         let Some(server) = self.0.servers.lock().remove(&id) else {
             return;
@@ -284,7 +287,7 @@ impl World {
         }
     }
 
-    /// Drops everything: servers and the world refer to each other.
+    /// Breaks the reference cycles between the servers and the world.
     pub(crate) fn end(&self) {
         let servers = std::mem::take(&mut *self.0.servers.lock());
         servers.values().for_each(|server| drop(server.end()));
@@ -304,18 +307,18 @@ impl World {
         }
     }
 
-    /// The server's wall clock jumps.
+    /// Sets the offset and the drift of a server's wall clock.
     pub(crate) fn set_clock(&self, id: ServerId, ahead: i64, drift: i64) {
         self.0.clocks.lock().insert(id, Clock { ahead, drift });
     }
 
-    /// Makes a client of server `home`, which receives the messages for `name`.
+    /// Creates a client of server `home`, which receives the messages for `name`.
     pub(crate) fn client(
         &self,
         name: String,
         home: ServerId,
     ) -> tokio::sync::mpsc::UnboundedReceiver<Letter> {
-        // unbounded: a client that does not read asks for nothing more.
+        // unbounded: a client that does not read requests nothing more.
         let (inbox, letters) = unbounded_channel();
         self.0.clients.lock().insert(name, Client { home, inbox });
         letters
@@ -332,7 +335,7 @@ impl World {
         }
     }
 
-    /// Waits until `holds`, but no longer than `time`. Gives whether it does.
+    /// Waits until `holds`, for at most `time`. Returns whether it does.
     pub(crate) async fn until(&self, time: Duration, mut holds: impl FnMut() -> bool) -> bool {
         let end = now() + time;
         while !holds() {

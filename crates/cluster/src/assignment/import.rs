@@ -1,5 +1,6 @@
-//! Adds the streams to the cluster that this server had alone, or that `natterjack import` wrote into its store. Of several copies
-//! the longest registers the stream, and only that one seeds its group.
+//! Adds this server's standalone streams to the cluster: those from before it joined, and those that `natterjack
+//! import` wrote into its store. If several servers have a copy, the one with the longest registers the stream, and
+//! only that copy seeds the group.
 
 use std::collections::BTreeSet;
 use std::sync::Weak;
@@ -18,7 +19,7 @@ use crate::{LEVEL_RECOVERY, LocalReplica as _, Node};
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Runs until the cluster has all streams of this server.
+/// Runs until all standalone streams of this server belong to the cluster.
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
     let mut logged = BTreeSet::new();
     while let Some(node) = node.upgrade().filter(|node| !node.imports().is_empty()) {
@@ -75,8 +76,8 @@ async fn step<N: Node>(node: &N, own: &Assignment) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether no server has a longer stream of that name, as after an import of each store of a nats-server cluster. All members of
-/// the meta group have to answer, and all online servers of this cluster.
+/// Whether no server has a longer stream of the same name, as may happen when each store of a nats-server cluster was
+/// imported. All members of the meta group must respond, and all online servers of this cluster.
 async fn has_longest_copy<N: Node>(node: &N, own: &Assignment) -> bool {
     let (mut servers, cluster) = (node.meta().status().members.all(), node.settings().cluster);
     for peer in node.peers() {
@@ -96,7 +97,7 @@ async fn has_longest_copy<N: Node>(node: &N, own: &Assignment) -> bool {
         || (copies.len() == servers.len() && longest.is_some_and(|(id, _)| *id == node.me()))
 }
 
-/// Adds a stream of server `from`, as the meta leader. Returns the reason if that cannot be.
+/// On the meta leader, registers a standalone stream of server `from`. Returns the reason if it is rejected.
 pub(crate) async fn register<N: Node>(node: &N, from: ServerId, request: rpc::Import) -> Option<String> {
     let config: StreamConfig = match json::from_slice(request.config.as_bytes()) {
         Ok(config) => config,

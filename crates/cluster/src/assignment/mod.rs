@@ -1,7 +1,7 @@
-//! The meta leader's decisions on the servers of streams.
+//! The meta leader's decisions on which servers host a stream.
 //!
-//! An assignment only says where a stream is to be. Its data stays where it is until the stream's own group has moved, so no
-//! sequence of assignments loses any.
+//! An assignment only states where a stream should be. The data stays in place until the stream's own group has changed
+//! its membership, so no sequence of assignments loses data.
 
 pub(crate) mod import;
 pub mod moves;
@@ -15,7 +15,7 @@ use natterjack_raft::member::ServerId;
 
 use crate::Node;
 
-/// Servers that may lead a stream: during a move, the previous ones too.
+/// The servers that may lead a stream. During a move that includes the previous servers.
 pub fn servers_of(node: &impl Node, assigned: &Assigned) -> BTreeSet<ServerId> {
     node.meta()
         .read(|registry| match registry.origin(assigned.group) {
@@ -41,14 +41,15 @@ pub fn responder_for_move(node: &impl Node, group: u64, online: &BTreeSet<Server
     assigned.members.intersection(online).next().copied()
 }
 
-/// The assigned servers of a stream: its `leader`, then the other online ones.
+/// The assigned servers of a stream in the order to keep them: `leader`, the other online servers, then the offline
+/// ones.
 pub fn by_importance(node: &impl Node, assigned: &Assigned, leader: ServerId) -> Vec<ServerId> {
     let mut members = Vec::from_iter(assigned.members.iter().copied());
     members.sort_by_key(|id| (!node.is_online(*id), *id != leader, *id));
     members
 }
 
-/// Whether a stream has ever been assigned to other servers than its first ones.
+/// Whether a stream was ever reassigned since its creation.
 pub(crate) const fn has_moved(assigned: &Assigned) -> bool {
     assigned.placed != assigned.group
 }

@@ -1,4 +1,18 @@
-//! An operator's changes to the servers of a stream: move, scale, cancel, remove a peer, evacuate. Errors are nats-server's.
+//! Operator requests that change the servers of a stream: move, scale, cancel, remove a peer and evacuate. They run on
+//! the meta leader, and return nats-server's errors.
+//!
+//! A move has three stages:
+//!
+//! 1. The meta leader commits the new assignment. The meta state keeps the previous servers as the stream's *origin*.
+//! 2. The new servers open empty replicas, and the stream's leader makes them voters once they have caught up. A leader
+//!    that is no longer assigned transfers the leadership, and its successor removes it.
+//! 3. Each previous server deletes its replica, once an assigned leader confirms that the group continues without it.
+//!
+//! This module performs only the first stage. The [reconciler](crate::reconcile) derives the others from the assignment
+//! and the group's membership, so a move resumes after any crash. A cancellation assigns the stream to its origin
+//! again.
+//!
+//! Invariant: no replica is deleted while the group may still need its vote or its data.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +29,7 @@ use super::{by_importance, servers_of};
 use crate::Node;
 use crate::rpc::{self, ask, ask_all, ask_leader, await_leader};
 
-/// Longest wait for the voters of a stream: a move may begin with a new leader.
+/// How long to wait for a stream's leader to report its voters. A move may begin with an election.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Servers of a stream except `leaving`.
@@ -28,7 +42,8 @@ fn others(assigned: &Assigned, leaving: ServerId) -> Vec<ServerId> {
         .collect()
 }
 
-/// Commits a stream's new `config`, and the servers that it asks for. `cluster` is the requester's. Returns the entry's index.
+/// Commits a stream's new `config`, and the reassignment that it implies. `cluster` is the requester's cluster. Returns
+/// the index of the meta entry.
 pub async fn update<N: Node>(
     node: &N,
     assigned: &Assigned,
@@ -42,7 +57,7 @@ pub async fn update<N: Node>(
     if !is_move {
         check_growth(node, assigned, &config).await?;
     }
-    // Between the two entries of a scale-down, the stream seems to lack replicas.
+    // Block repairs: between the two entries of a scale-down, the stream appears to lack replicas.
     let _no_repairs = node.meta().assigning.read().await;
     if is_move || is_scaled || replicas > assigned.members.len() {
         if is_changing(node, assigned).await {
@@ -101,7 +116,7 @@ async fn scale<N: Node>(
     Ok(())
 }
 
-/// Lets a stream without a quorum continue without those of `servers` that are offline.
+/// Declares those of `servers` that are offline as lost, so that a stream without a quorum can recover without them.
 async fn abandon<N: Node>(node: &N, assigned: &Assigned, servers: &[ServerId]) {
     let servers: BTreeSet<ServerId> = servers
         .iter()
@@ -181,7 +196,7 @@ pub(super) async fn is_still_at_origin<N: Node>(node: &N, assigned: &Assigned) -
     leader.is_some_and(|(id, _)| !assigned.members.contains(&id))
 }
 
-/// Returns a stream to its previous servers, because its move has lost a target.
+/// Cancels a move that has lost one of its target servers.
 pub(super) async fn return_to_origin<N: Node>(node: &N, assigned: &Assigned) -> Result<(), ApiError> {
     let (account, name, group) = (&assigned.account, &assigned.config.name, assigned.group);
     node.meta()
@@ -193,7 +208,7 @@ pub(super) async fn return_to_origin<N: Node>(node: &N, assigned: &Assigned) -> 
     Ok(())
 }
 
-/// Replaces the server `leaving` of a stream by another one, or with `may_shrink` by none.
+/// Replaces the server `leaving` of a stream. With `may_shrink`, the stream loses a replica if there is no replacement.
 async fn replace<N: Node>(
     node: &N,
     assigned: &Assigned,
@@ -211,7 +226,8 @@ async fn replace<N: Node>(
     assign(node, assigned, &members).await
 }
 
-/// Replaces one server of a stream. If the stream needs that server's copy, it waits for it.
+/// Replaces one server of a stream. If that server is offline and the stream needs its replica, the stream waits for
+/// it.
 pub async fn evacuate_peer<N: Node>(node: &N, assigned: &Assigned, server: ServerId) -> Result<(), ApiError> {
     match replace(node, assigned, server, false).await {
         Err(error) if error != errors::CLUSTER_NOT_AVAIL => Err(errors::PEER_REMAP),
@@ -219,14 +235,15 @@ pub async fn evacuate_peer<N: Node>(node: &N, assigned: &Assigned, server: Serve
     }
 }
 
-/// Replaces one server of a stream. If that is offline, its copy is given up.
+/// Replaces one server of a stream. If that server is offline, its replica is abandoned.
 pub async fn remove_peer<N: Node>(node: &N, assigned: &Assigned, server: ServerId) -> Result<(), ApiError> {
     evacuate_peer(node, assigned, server).await?;
     abandon(node, assigned, &[server]).await;
     Ok(())
 }
 
-/// Replaces `server` in a stream by one with `tags`. Without a replacement in its cluster the whole stream goes to another one.
+/// Replaces `server` in a stream with a server that has `tags`. If its cluster has no replacement, the whole stream
+/// moves to another cluster.
 pub async fn move_off<N: Node>(
     node: &N,
     assigned: &Assigned,
@@ -239,7 +256,7 @@ pub async fn move_off<N: Node>(
     if is_changing(node, assigned).await {
         return Err(errors::STREAM_MOVE_IN_PROGRESS);
     }
-    // The tags count for this move only.
+    // The tags apply to this move only.
     let mut config = assigned.config.clone();
     config
         .placement
@@ -250,7 +267,7 @@ pub async fn move_off<N: Node>(
     assign(node, assigned, &members).await
 }
 
-/// Moves all streams off a server. Those without a replacement get fewer replicas; the last replica stays.
+/// Moves all streams off a server. A stream without a replacement loses that replica, unless it is the last one.
 pub async fn evacuate<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
     let _offline = ask(node, server, &rpc::Evacuated).await;
     let _no_repairs = node.meta().assigning.read().await;
@@ -269,7 +286,7 @@ pub async fn evacuate<N: Node>(node: &N, server: ServerId) -> Result<(), ApiErro
     Ok(())
 }
 
-/// Assigns a stream to `members`; the first is to lead.
+/// Assigns a stream to `members`. The first is the preferred leader.
 async fn assign<N: Node>(node: &N, assigned: &Assigned, members: &[ServerId]) -> Result<(), ApiError> {
     let _no_repairs = node.meta().assigning.read().await;
     node.meta()

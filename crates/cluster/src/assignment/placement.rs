@@ -1,4 +1,4 @@
-//! Chooses servers for streams, by this server's knowledge of the others.
+//! Chooses servers for streams, based on this server's view of its peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use natterjack_raft::member::ServerId;
 use crate::Node;
 use crate::rpc::{Capacity, ask_all};
 
-/// `config` without the cluster that its placement names. That name counts when a stream is created or gets another
-/// placement; a move may take the stream elsewhere afterwards.
+/// Returns `config` without the cluster in its placement. That constraint applies only when a stream is created or its
+/// placement changes; a later move may take the stream elsewhere.
 fn in_any_cluster(config: &StreamConfig) -> StreamConfig {
     let mut config = config.clone();
     if let Some(placement) = &mut config.placement {
@@ -21,8 +21,8 @@ fn in_any_cluster(config: &StreamConfig) -> StreamConfig {
     config
 }
 
-/// New servers for a stream of this configuration: in the cluster that it names, else in `cluster`, that of the requester,
-/// or in any other one if that has too few. `server` is the requester's, if it is known.
+/// Chooses new servers for a stream. They are in the cluster that its placement names, if any. Otherwise they are in
+/// `cluster`, the requester's, or in another cluster if that has too few. `server` is the requester's server, if known.
 ///
 /// # Errors
 /// As [`choose`].
@@ -44,8 +44,8 @@ pub async fn choose_near<N: Node>(
     }
 }
 
-/// Servers for a stream that moves off the server `gone`: those in `keep` and a replacement in their cluster, or else new
-/// ones in another cluster, even if the configuration names the present one.
+/// Chooses servers for a stream that moves off server `leaving`: those in `keep` plus a replacement in their cluster,
+/// or else new servers in another cluster, even if the placement names the current one.
 ///
 /// # Errors
 /// As [`choose`].
@@ -63,11 +63,12 @@ pub(crate) async fn choose_for_move<N: Node>(
     }
 }
 
-/// Servers in the first other cluster that has enough suitable ones, after `cluster` refused the stream for `reasons`.
+/// Chooses servers in the first other cluster that has enough suitable ones, after `cluster` was rejected for
+/// `reasons`.
 ///
 /// # Errors
-/// The reasons of all clusters if none has room. Only `reasons` if `cluster` lacks servers that are merely offline: a second of
-/// silence must not put a stream into another region for good.
+/// The reasons of all clusters if none has room. Only `reasons` if servers of `cluster` are merely offline: a brief
+/// outage must not place a stream in another region permanently.
 async fn choose_outside<N: Node>(
     node: &N,
     cluster: &str,
@@ -80,7 +81,7 @@ async fn choose_outside<N: Node>(
     // A leaf node gets only streams that are placed on it or created by its clients.
     let peers = node.peers().into_iter().filter(|peer| !peer.is_observer);
     let mut others: BTreeSet<String> = peers.map(|peer| peer.cluster).collect();
-    // A server that was announced and never reached has no cluster.
+    // The cluster of a server that was announced but never reached is unknown.
     others.retain(|other| !other.is_empty() && other != cluster);
     for other in &others {
         match choose_in(node, other, None, config, &[], &[]).await {
@@ -91,8 +92,8 @@ async fn choose_outside<N: Node>(
     Err(reasons.error())
 }
 
-/// Servers for a stream of this configuration, the one that is to lead first. Those in `keep` hold it already and stay;
-/// those in `not` are not chosen. The stream remains in their cluster.
+/// Chooses servers for a stream, with the preferred leader first. The servers in `keep` already host it and stay, and
+/// those in `excluded` are not chosen. The stream remains in their cluster.
 ///
 /// # Errors
 /// 10005, with the constraint that no server meets.
@@ -109,7 +110,7 @@ pub(crate) async fn choose<N: Node>(
     chosen.map_err(|reasons| reasons.error())
 }
 
-/// The cluster of a stream's servers, of which some stay and some leave; `None` if none of them was ever reached.
+/// The cluster of a stream's `staying` and `leaving` servers, or `None` if none of them was ever reached.
 fn cluster_of<N: Node>(node: &N, staying: &[ServerId], leaving: &[ServerId]) -> Option<String> {
     let peers = node.peers();
     let reached = |id: &ServerId| {
@@ -185,8 +186,8 @@ pub(crate) async fn check_growth<N: Node>(
     }
 }
 
-/// Free space of each server that answers for streams of this storage, beside those that reserve theirs, bytes. One that is
-/// away is left out: a stream may be placed on it while a quorum is there.
+/// The unreserved bytes of each server for this `storage` type. Servers that do not respond are left out, so a stream
+/// may still be placed on them while a quorum is online.
 async fn free<N: Node>(node: &N, storage: Storage) -> BTreeMap<ServerId, u64> {
     let capacities = ask_all(node, &node.online(), &Capacity).await.into_iter();
     let mut free: BTreeMap<ServerId, u64> = capacities

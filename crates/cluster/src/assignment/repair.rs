@@ -1,5 +1,12 @@
-//! The meta leader's repairs of assignments: replaces removed servers, refills streams with too few replicas, and starts streams
-//! again that no server has a copy of.
+//! The meta leader's repair of assignments.
+//!
+//! A periodic task compares each assignment with the cluster's membership and the stream's replica count. It replaces
+//! removed servers, adds servers to under-replicated streams, and drops surplus ones. On request, [`recreate`] also
+//! restarts a stream of which no server has a replica.
+//!
+//! Each repair is a single meta entry, so it is atomic, and a new meta leader continues from the meta state alone. The
+//! periodic task skips a stream while an operator request is changing assignments, or if the assignment has changed
+//! since it was read.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -19,9 +26,9 @@ use crate::runtime::{AsyncRuntime as _, pause};
 use crate::{Node, Notice};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Rounds between attempts to refill streams.
+/// Number of polling rounds between attempts to refill under-replicated streams.
 const REFILL_ROUNDS: u64 = 4;
-/// Streams that are repaired in one round.
+/// Maximum number of streams that are repaired in one round.
 const STREAMS_MAX: usize = 100;
 
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
@@ -50,7 +57,7 @@ fn configured_replicas(assigned: &Assigned) -> usize {
     usize::try_from(assigned.config.num_replicas).unwrap_or(0).max(1)
 }
 
-/// Streams that are `wanted`, chosen at random so that those which cannot be repaired do not block the others.
+/// Returns a random sample of the `wanted` streams, so that streams which cannot be repaired do not starve the rest.
 fn sample<N: Node>(node: &N, wanted: impl Fn(&Assigned) -> bool) -> Vec<Arc<Assigned>> {
     let mut streams: Vec<_> = node
         .meta()
@@ -60,7 +67,7 @@ fn sample<N: Node>(node: &N, wanted: impl Fn(&Assigned) -> bool) -> Vec<Arc<Assi
     streams
 }
 
-/// Keeps requests from changing assignments; `None` if one is at it, or has changed `assigned`.
+/// Locks out requests that change assignments. Returns `None` if one is running, or if `assigned` is outdated.
 fn lock_unchanged<'a>(node: &'a impl Node, assigned: &Assigned) -> Option<RwLockWriteGuard<'a, ()>> {
     let guard = node.meta().assigning.try_write().ok()?;
     (*node.meta().assigned(assigned.group)? == *assigned).then_some(guard)
@@ -74,7 +81,7 @@ async fn assign<N: Node>(node: &N, assigned: &Assigned, servers: &[ServerId]) ->
         .ok()
 }
 
-/// The servers in `kept`, and as many of the missing ones as are suitable; `None` if none is.
+/// Returns `kept` plus as many of the missing servers as can be found, or `None` if none can.
 async fn add_servers<N: Node>(
     node: &N,
     assigned: &Assigned,
@@ -91,7 +98,7 @@ async fn add_servers<N: Node>(
     None
 }
 
-/// Takes removed servers out of a stream. Without replacements it has fewer replicas until it is refilled.
+/// Replaces the removed servers of a stream. Without replacements the stream has fewer replicas until it is refilled.
 async fn replace_removed<N: Node>(node: &N, assigned: &Assigned, cluster: &BTreeSet<ServerId>) -> Option<()> {
     if moves::is_still_at_origin(node, assigned).await {
         let _unchanged = lock_unchanged(node, assigned)?;
@@ -155,7 +162,8 @@ async fn refill<N: Node>(node: &N, assigned: &Assigned, excluded: &[ServerId]) -
     Some(())
 }
 
-/// Drops the servers that a scale-up added before its meta leader was lost, and with it the new configuration.
+/// Drops the surplus servers of an interrupted scale-up, whose meta leader failed before it committed the new
+/// configuration.
 async fn shrink<N: Node>(node: &N, assigned: &Assigned) -> Option<u64> {
     let (leader, _) = rpc::ask_leader(
         node,
@@ -170,7 +178,7 @@ async fn shrink<N: Node>(node: &N, assigned: &Assigned) -> Option<u64> {
     assign(node, assigned, &servers).await
 }
 
-/// Starts a stream again under a new group: from the longest copy that waits for its import, or else empty.
+/// Recreates a stream under a new group, from the longest copy that awaits import, or else empty.
 pub(crate) async fn recreate<N: Node>(node: &N, request: rpc::Recreate) -> Option<bool> {
     let rpc::Recreate { group, placed } = request;
     let assigned = node.meta().assigned(group)?;

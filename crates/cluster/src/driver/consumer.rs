@@ -1,4 +1,5 @@
-//! Drives this server's member of a consumer's own group: chooses where it starts, passes its events on, and keeps its log short.
+//! Drives this server's member of a consumer's own raft group: chooses its starting state, forwards its events, and
+//! compacts its log.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -17,23 +18,23 @@ use super::{MemberEvent, Network, RaftDriver, ReplicaDriver, Restart, Sink, Star
 use crate::runtime::{AsyncRuntime, TokioRuntime, await_saved};
 use crate::{LEVEL_CONSUMERS, Peer};
 
-/// Time for which the other members of a new group leave the election to its first server.
+/// How long the members of a new group leave the election to its first server.
 const HEAD_START: Duration = Duration::from_secs(2);
-/// Entries after which the state is saved.
+/// Number of entries after which a checkpoint is saved.
 const UNSAVED_MAX: u64 = 4096;
-/// Entries that the log keeps for a member that is away. It continues from a summary otherwise.
+/// Maximum number of entries retained for an absent member. Beyond that it restarts from a summary in the stream's log.
 const KEPT_MAX: u64 = 4 * UNSAVED_MAX;
-/// Least time between two checkpoints, and between two attempts to start a member, nanoseconds.
+/// Minimum time between two checkpoints, and between two attempts to start a member, in nanoseconds.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
-/// Set in the numbers of consumers' groups, and in none of a stream.
+/// Set in the id of every consumer group, and in no stream's.
 const OF_CONSUMER: u64 = 1 << 63;
 
-/// Number of a consumer's group among all groups of the cluster; `stream` is that of its stream's group.
+/// The cluster-wide id of a consumer's group. `stream` is the id of its stream's group.
 pub const fn consumer_group_number(stream: u64, token: u32) -> u64 {
     OF_CONSUMER | stream << u32::BITS | token as u64
 }
 
-/// Group of the stream that group `number` belongs to, if that is a consumer's.
+/// If `number` is the id of a consumer's group, returns the id of its stream's group.
 pub const fn stream_of(number: u64) -> Option<u64> {
     if number & OF_CONSUMER == 0 {
         return None;
@@ -41,12 +42,13 @@ pub const fn stream_of(number: u64) -> Option<u64> {
     Some((number & !OF_CONSUMER) >> u32::BITS)
 }
 
-/// Whether group `number` is that of a stream.
+/// Whether `number` is the id of a stream's group.
 pub const fn is_stream(number: u64) -> bool {
     number != crate::meta::META && stream_of(number).is_none()
 }
 
-/// Servers of a stream that may be members of its consumers' groups: none while one of them runs a version without such groups.
+/// The servers of a stream that may be members of its consumers' groups. Empty while one of them runs a version without
+/// such groups.
 pub fn group_servers(assigned: &Assigned, peers: &[Peer]) -> BTreeSet<ServerId> {
     let is_old = |peer: &Peer| assigned.members.contains(&peer.id) && peer.is_before(LEVEL_CONSUMERS);
     if peers.iter().any(is_old) {
@@ -57,7 +59,7 @@ pub fn group_servers(assigned: &Assigned, peers: &[Peer]) -> BTreeSet<ServerId> 
 
 /// The `staying` servers on which a group may be created now, given the `members` of the stream's group.
 pub fn ready_servers(staying: &BTreeSet<ServerId>, members: &Members, peers: &[Peer]) -> BTreeSet<ServerId> {
-    // A server that was never heard may run an earlier version.
+    // A server that has never sent a heartbeat may run an earlier version.
     let known = peers
         .iter()
         .filter(|peer| staying.contains(&peer.id) && peer.level > 0);
@@ -75,7 +77,7 @@ const fn log_id(at: Position) -> LogId {
     }
 }
 
-/// Mark of a group of `servers` at `at`. Its first entry stands for the members, which never change.
+/// The applied state of a group of `servers` at `at`. The membership never changes, so it dates from the first entry.
 fn mark_at(at: LogId, servers: &[ServerId]) -> Mark {
     let position = |at: LogId| Position {
         term: at.term,
@@ -88,12 +90,13 @@ fn mark_at(at: LogId, servers: &[ServerId]) -> Mark {
     }
 }
 
-/// State of a stream's replica when it was opened, as far as it concerns consumers' groups.
+/// The state of a stream's replica when it was opened, as far as it concerns consumer groups.
 #[derive(Debug, Default)]
 pub struct ConsumerStartup {
-    /// The end of the stream's log, until that is applied. The state before it may lack groups that exist, and name some that have ended.
+    /// The end of the stream's log, until that is applied. An earlier state may lack existing groups, and name groups
+    /// that have ended.
     awaited: Option<LogIndex>,
-    /// Whether the replica had lost data: logs of groups may be lost with it.
+    /// Whether the replica was recovering, in which case the logs of consumer groups may be lost too.
     may_have_lost: bool,
 }
 
@@ -105,14 +108,16 @@ impl ConsumerStartup {
         }
     }
 
-    /// Whether members may start and stop: the stream has applied what its log had, or has lost that to another leader.
+    /// Whether members may be started and stopped: the stream has applied its log, except for entries that a new leader
+    /// has truncated.
     pub fn is_over<Rt: AsyncRuntime>(&mut self, stream: &ReplicaDriver<Rt>) -> bool {
         self.awaited
             .take_if(|end| Some(stream.applied()) >= stream.last_known().min(Some(*end)));
         self.awaited.is_none() && !stream.is_suspended()
     }
 
-    /// Opens a group on server `me` from its `log`, which `is_known` if the server had it before. `None` if the group has ended.
+    /// Opens a group on server `me` from its `log`. `was_member` says whether the server had that log before. Returns
+    /// `None` if the group has ended.
     pub fn open(
         &self,
         group: &mut StreamGroup,
@@ -131,7 +136,7 @@ impl ConsumerStartup {
         if is_known {
             base.log.recall(&base.mark, true);
         } else if !is_new || self.may_have_lost {
-            // The others may rely on a log that this server has lost.
+            // Peers may rely on a log that this server has lost.
             base.log.doubt();
         }
         if is_new && group.consumer_group(key.consumer)?.servers.first() != Some(&me) {
@@ -146,13 +151,13 @@ impl ConsumerStartup {
 pub struct ConsumerBase {
     log: Arc<JournalLog>,
     mark: Mark,
-    /// The state at the mark.
+    /// The consumer's state at `applied_state`, encoded as a checkpoint.
     checkpoint: Vec<u8>,
     pub election_delay: Duration,
 }
 
 impl ConsumerBase {
-    /// Takes the later of this server's `own` state and the summary in the stream.
+    /// Chooses the later of this server's `own` state and the summary in the stream's log.
     fn choose(
         group: &mut StreamGroup,
         key: GroupKey,
@@ -200,9 +205,9 @@ impl ConsumerBase {
 pub struct ConsumerDriver<Rt: AsyncRuntime = TokioRuntime> {
     key: GroupKey,
     raft: RaftDriver<Rt>,
-    /// Position of the state that the stream has of the group.
+    /// The last entry of the group that was passed to the stream.
     applied: Option<Position>,
-    /// Earliest time of the next checkpoint or restart, nanoseconds.
+    /// Earliest time of the next checkpoint or restart, in nanoseconds.
     due_at: u64,
 }
 
@@ -217,7 +222,7 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         }
     }
 
-    /// The member, while it takes part.
+    /// The member, while it is attached to its group.
     pub fn member(&self) -> Option<&Arc<Member<Rt>>> {
         self.raft.is_attached().then(|| self.raft.member())
     }
@@ -256,9 +261,9 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         group.on_group_event(self.key, event, fx);
     }
 
-    /// Saves the state when that is due, or replaces a member that cannot continue.
+    /// Saves a checkpoint when one is due, or replaces a member that has failed or needs a snapshot.
     pub fn tick(&mut self, group: &mut StreamGroup, now: Now, fx: &mut dyn Effects) -> Option<Restart<Rt>> {
-        // After a failed sync members stay out until the server restarts.
+        // After a failed sync, members stay stopped until the server restarts.
         if self.is_restarting() || self.due_at > now.mono_ns || self.raft.log().log().failure().is_some() {
             return None;
         }
@@ -283,16 +288,17 @@ impl<Rt: AsyncRuntime> ConsumerDriver<Rt> {
         }))
     }
 
-    /// Attaches the member of a restart.
+    /// Attaches a restarted member.
     ///
     /// # Errors
-    /// When it did not start. A later tick tries again.
+    /// When the member failed to start. A later tick tries again.
     pub fn install(&mut self, started: io::Result<Started<Rt>>) -> io::Result<()> {
         self.raft.install(started)
     }
 }
 
-/// Saves the `state` of `member` and purges its log, if that is long or keeps old files of the journal. Returns whether it did.
+/// Saves the `state` of `member` and purges its log, if the log is long or pins old journal files. Returns whether it
+/// did.
 fn save_if_due<Rt: AsyncRuntime>(
     member: &Member<Rt>,
     log: &JournalLog,

@@ -1,4 +1,5 @@
-//! Drivers of raft members. [`RaftDriver`] owns the member of any group; the others add the state of a stream or a consumer.
+//! Drivers of raft members. [`RaftDriver`] owns the member of any group. [`ReplicaDriver`] and [`ConsumerDriver`] add
+//! the state of a stream or a consumer.
 
 mod consumer;
 mod replica;
@@ -41,14 +42,14 @@ pub struct MemberEvent {
     event: Event,
 }
 
-/// A member whose events are held back until it is attached.
+/// A started member, whose events are buffered until it is attached.
 #[derive(Debug)]
 pub struct Started<Rt: AsyncRuntime = TokioRuntime> {
     pub member: Arc<Member<Rt>>,
     held: Arc<Mutex<Option<Vec<MemberEvent>>>>,
 }
 
-/// Everything that the members of a driver share.
+/// Everything that a driver needs to start a member.
 struct Launcher<Rt: AsyncRuntime> {
     network: Arc<dyn Network<Rt>>,
     log: Arc<JournalLog>,
@@ -92,7 +93,7 @@ impl<Rt: AsyncRuntime> fmt::Debug for RaftDriver<Rt> {
 }
 
 impl<Rt: AsyncRuntime> RaftDriver<Rt> {
-    /// Starts the first member after `mark`. It takes part once it is [attached](Self::attach).
+    /// Starts the first member from `applied_state`. It takes part in the group once it is [attached](Self::attach).
     ///
     /// # Errors
     /// When the log cannot be read.
@@ -134,7 +135,7 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
         matches!(self.phase, Phase::Attached { .. })
     }
 
-    /// Whether no restart is under way, and the driver is not closed.
+    /// Whether no restart is in progress, and the driver is not closed.
     pub const fn may_restart(&self) -> bool {
         matches!(self.phase, Phase::Attached { .. } | Phase::Detached)
     }
@@ -144,14 +145,14 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
         (event.generation == self.generation).then_some(event.event)
     }
 
-    /// Takes the member out of its group, and returns it to be stopped.
+    /// Unregisters the member and ignores its further events. Returns it for the caller to stop.
     pub(crate) fn detach(&mut self) -> Arc<Member<Rt>> {
         self.generation += 1;
         self.phase = Phase::Detached;
         Arc::clone(self.member())
     }
 
-    /// Replaces the member by one that continues after `mark`.
+    /// Replaces the member with one that starts from `applied_state`.
     pub(crate) fn restart(&mut self, mark: Mark) -> Restart<Rt> {
         let old = self.detach();
         self.phase = Phase::Restarting;
@@ -162,7 +163,7 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
         })
     }
 
-    /// Attaches the member of a restart. After an error the driver can be restarted again.
+    /// Attaches a restarted member. After an error the driver can be restarted again.
     pub(crate) fn install(&mut self, started: io::Result<Started<Rt>>) -> io::Result<()> {
         if matches!(self.phase, Phase::Closed) {
             let member = started?.member;
@@ -175,7 +176,7 @@ impl<Rt: AsyncRuntime> RaftDriver<Rt> {
         Ok(())
     }
 
-    /// Leaves the group for good. The caller stops the member.
+    /// Closes the driver permanently. The caller stops the member.
     pub fn close(&mut self) {
         self.phase = Phase::Closed;
     }

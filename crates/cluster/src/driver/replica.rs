@@ -1,7 +1,13 @@
-//! Drives the raft member of a stream: applies its events, makes checkpoints, and installs snapshots of other servers.
+//! Drives the raft member of a stream: applies its events, makes checkpoints, and installs snapshots from peers.
 //!
-//! A replica is suspended while it copies a snapshot. The final checkpoint makes the copy valid; after a crash before that the
-//! replica is as before.
+//! A replica is *suspended*, with its member stopped, while it installs a snapshot:
+//!
+//! ```text
+//!   Unchanged ─▶ Copying ─▶ Saving ─▶ Saved
+//! ```
+//!
+//! It can resume only from `Unchanged` or `Saved`, and makes no checkpoint of a partial copy. The final checkpoint
+//! commits the installation; after a crash before that, the replica restarts from its previous checkpoint.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +21,11 @@ use natterjack_store::{EntryBody, LogId, LogIndex, Seq, seeded};
 use super::{RaftDriver, Restart, Started};
 use crate::runtime::{AsyncRuntime, TokioRuntime};
 
-/// Log that is kept for an absent member however small the stream is, bytes.
+/// Bytes of log that are retained for an offline member, however small the stream is.
 const KEPT_BYTES_MIN: u64 = 32 << 20;
 
-/// Whether the log is kept for an offline member. One that merely lags is always awaited, or it would copy the stream again and again.
+/// Whether a member is offline, and whether there is space to retain the log for it. The log is not cut short for a
+/// member that merely lags, or it would need one snapshot after another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absence {
     Nobody,
@@ -29,7 +36,7 @@ pub enum Absence {
 #[derive(Debug)]
 enum Progress {
     Unchanged,
-    /// Messages were changed, so the replica cannot continue without a snapshot.
+    /// Messages were modified, so the replica cannot resume until a snapshot is complete.
     Copying,
     Saving(Mark),
     Saved(Mark),
@@ -80,7 +87,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         self.applied
     }
 
-    /// Last entry that this server has or has heard of.
+    /// The last entry that this server has, or knows to be committed.
     pub fn last_known(&self) -> Option<LogIndex> {
         let last = self.raft.log().log().last().map(|last| last.index);
         last.max(self.member().leader_commit())
@@ -108,7 +115,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         let (member, log) = (self.raft.member(), self.raft.log().log());
         let (mark, member) = match self.suspension.as_ref().map(|suspension| &suspension.progress) {
             None => (member.mark(), Some(member.as_ref())),
-            // A copied state purges no entries before the new member starts.
+            // An installed snapshot purges no entries before the new member starts.
             Some(Progress::Saving(mark) | Progress::Saved(mark)) => (mark.clone(), None),
             Some(Progress::Unchanged | Progress::Copying) => return,
         };
@@ -129,7 +136,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         self.checkpoints.purge(group, self.raft.member());
     }
 
-    /// Whether a durable checkpoint has the replica's log position. Begins one if not.
+    /// Whether a durable checkpoint records the replica's log position. Starts a checkpoint if not.
     pub(crate) fn save_position(&mut self, group: &mut StreamGroup) -> bool {
         if !self.checkpoints.is_marked() {
             self.checkpoint(group, Absence::Nobody);
@@ -137,8 +144,8 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         self.checkpoints.is_marked()
     }
 
-    /// Leaves the group until [`Self::resume`], and returns the member to be stopped; `None` while one is starting. The caller
-    /// steps down.
+    /// Leaves the group until [`Self::resume`], and returns the member for the caller to stop. Returns `None` while a
+    /// member is starting. The caller must also make the stream step down.
     pub fn suspend(&mut self, lack: Option<Lack>) -> Option<Arc<Member<Rt>>> {
         let member = self.raft.may_restart().then(|| self.raft.detach())?;
         let progress = Progress::Unchanged;
@@ -155,13 +162,13 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         self.suspension.as_ref()?.lack
     }
 
-    /// Whether it has half a copy, and so no usable state.
+    /// Whether the replica has a partial snapshot, and so no usable state.
     pub(crate) fn is_incomplete(&self) -> bool {
         let progress = self.suspension.as_ref().map(|suspension| &suspension.progress);
         matches!(progress, Some(Progress::Copying))
     }
 
-    /// Joins the group again, unless a copy is unfinished.
+    /// Rejoins the group, unless a snapshot is only partly installed.
     pub fn resume(&mut self) -> Option<Restart<Rt>> {
         let mark = match &self
             .suspension
@@ -176,10 +183,10 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         Some(self.raft.restart(mark))
     }
 
-    /// Attaches the member of [`Self::resume`].
+    /// Attaches the member that [`Self::resume`] has started.
     ///
     /// # Errors
-    /// When it did not start. The replica stays suspended, and can be resumed again.
+    /// When the member failed to start. The replica stays suspended, and can be resumed again.
     pub fn install(&mut self, started: io::Result<Started<Rt>>) -> io::Result<()> {
         self.raft.install(started)?;
         self.suspension = None;
@@ -206,7 +213,8 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         }
     }
 
-    /// Removes messages after `have`, and those that `head` lacks. From now on only a snapshot of entry `at` or later is valid.
+    /// Removes the messages after `have`, and those that are deleted according to `head`. From now on only a snapshot
+    /// at index `at` or later is acceptable.
     pub(crate) fn begin_copy(&mut self, group: &mut StreamGroup, head: &Head, at: LogIndex, have: Seq) {
         self.set_progress(Progress::Copying);
         if let Some(lack) = self
@@ -227,7 +235,7 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         )
     }
 
-    /// Applies the copied state beside the messages.
+    /// Installs the snapshot's state, after its messages.
     pub(crate) fn finish_copy(
         &mut self,
         group: &mut StreamGroup,
@@ -238,7 +246,8 @@ impl<Rt: AsyncRuntime> ReplicaDriver<Rt> {
         Ok(())
     }
 
-    /// Whether the copied state is durable. Begins a checkpoint if not: an earlier one may have blocked the last attempt.
+    /// Whether the installed snapshot is durable. Starts a checkpoint if not, since an earlier checkpoint may have
+    /// blocked the last attempt.
     pub(crate) fn save_copy(&mut self, group: &mut StreamGroup) -> bool {
         let Some(Suspension {
             progress: Progress::Saving(mark),

@@ -1,4 +1,15 @@
-//! When new servers form the meta group, and who votes in it.
+//! Decides when new servers bootstrap the meta group, and which servers vote in it.
+//!
+//! 1. One server proposes: the one with the lowest id in the cluster whose name sorts first. It waits for all servers
+//!    that its routes name, or for a majority of them after a timeout, and for the clusters that its gateways name.
+//! 2. `PrepareBootstrap`: each server agrees if it has no meta group and sees exactly the same servers. It then rejects
+//!    other proposers for a while.
+//! 3. `CommitBootstrap`, once all have agreed: each server learns that its empty store is new, not lost, and may vote.
+//! 4. The proposer writes the first membership entry, and an ordinary election follows.
+//!
+//! A bootstrap needs every proposed server to agree, so a server that lost its disk cannot start a second meta group
+//! while it sees a member of the existing one. Promises are volatile: after a crash before step 4 the protocol starts
+//! over. If two meta groups form anyway, their [cluster ids](super::identity) keep them apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,17 +17,17 @@ use std::time::Duration;
 use natterjack_raft::member::{Members, ServerId};
 use natterjack_store::seeded;
 
-/// Wait for all servers that the routes name, after which a majority of them is enough.
+/// How long to wait for all servers that the routes name, after which a majority of them is enough.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Wait for the other configured clusters, which may have no JetStream.
+/// How long to wait for the other configured clusters, which may have no JetStream.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The surroundings of a server that belongs to no meta group.
+/// What a server without a meta group knows about the other servers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct View {
     /// The cluster of each online server with JetStream, this one included.
     pub(super) online: BTreeMap<ServerId, String>,
-    /// Other servers that the routes name, without those known to have no JetStream.
+    /// Number of other servers that the routes name, except those known to have no JetStream.
     pub(super) routed: usize,
     /// Clusters that the gateways name.
     pub(super) clusters: BTreeSet<String>,
@@ -42,8 +53,8 @@ impl View {
     }
 }
 
-/// The meta group's members once the `online` servers have joined. Every server but an observer votes, as on nats-server, so any majority can
-/// go on and any server can lead. An offline member stays until it is removed.
+/// The meta group's membership once the `online` servers have joined. Every server but an observer votes, as on
+/// nats-server, so any majority can make progress and any server can lead. An offline member stays until it is removed.
 pub(super) fn with_servers(members: &Members, online: &BTreeSet<ServerId>) -> Members {
     let voters = members.voters.last().cloned().unwrap_or_default();
     let most = if seeded::has("five-voters") { 5 } else { usize::MAX };

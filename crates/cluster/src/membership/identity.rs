@@ -1,9 +1,10 @@
-//! The random id that tells one bootstrap of a cluster from another. Groups are numbered by their position in the meta log, so
-//! two bootstraps use the same numbers for different streams, and their servers must never exchange entries.
+//! The cluster id: a random number that distinguishes one bootstrap from another. A group's id is the index of the meta
+//! entry that created it, so two bootstraps use the same ids for different streams, and their servers must never
+//! exchange entries.
 //!
-//! A meta leader that finds no id commits one before any other entry, which also migrates existing clusters. It is stored as a
-//! template of the account with the empty name: earlier versions keep that in their snapshots, whereas they would stop at a new
-//! kind of entry. The id is odd if the cluster had streams before, and even otherwise.
+//! A meta leader that finds no cluster id commits one before any other entry, which also migrates existing clusters. It
+//! is stored as a template of the account with the empty name: earlier versions keep that in their snapshots, whereas
+//! they would stop at a new kind of entry. The id is odd if the cluster had streams before, and even otherwise.
 
 use std::io;
 
@@ -12,9 +13,10 @@ use natterjack_jsapi::request::Template;
 use natterjack_raft::member::{Body, LogStorage};
 use natterjack_store::{EntryBody, LogIndex, seeded};
 
-/// Stands for the id of a server that has neither an id nor streams, or whose version knows no ids.
+/// Placeholder for a server that has neither a cluster id nor streams, or whose version has no cluster ids.
 pub const UNKNOWN: u64 = 0;
-/// Stands for the id of a store with streams from before ids. It belongs to no cluster that got its id first.
+/// Placeholder for a store with streams that predate cluster ids. It cannot belong to a cluster that got its id before
+/// its first stream.
 const UNMIGRATED: u64 = 1;
 
 /// The entry that gives a cluster its id, if `registry` has none.
@@ -41,7 +43,7 @@ pub(crate) fn of(registry: &Registry) -> Option<u64> {
     u64::from_str_radix(&record.template.name, 16).ok()
 }
 
-/// The id of a store at its start, from its `snapshot` and the `log` after it.
+/// The cluster id of a store at startup, from its `snapshot` and the `log` after it.
 pub(crate) fn stored(snapshot: &Registry, log: &dyn LogStorage) -> io::Result<u64> {
     if let Some(id) = of(snapshot) {
         return Ok(id);
@@ -95,7 +97,7 @@ mod tests {
         )))
     }
 
-    /// The id that `registry` gets, after a trip through the log and a snapshot.
+    /// The id that `registry` gets, after a round trip through the log and a snapshot.
     fn committed(mut registry: Registry) -> u64 {
         let entry = missing_entry(&registry, u64::MAX).unwrap();
         registry.apply(9, Entry::decode(&entry.encode()).unwrap());

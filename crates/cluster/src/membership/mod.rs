@@ -1,5 +1,5 @@
-//! Members of the meta group. New servers agree on a first membership; from then on the leader adds each server that comes, and
-//! removes those that an operator names.
+//! Membership of the meta group. New servers bootstrap the first membership. From then on the leader adds each server
+//! that comes online, and removes those that an operator names.
 
 mod bootstrap;
 pub mod identity;
@@ -22,9 +22,9 @@ use crate::runtime::pause;
 use crate::{Node, Peer};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Rounds between two checks whether this server is still a member.
+/// Number of polling rounds between checks whether this server is still a member.
 const MEMBER_CHECK_ROUNDS: u64 = 4;
-/// Time for which a server that agreed to a bootstrap waits for it.
+/// How long a server that agreed to a bootstrap rejects other proposers.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after which a removed server may join again.
 const REJOIN_DELAY: Duration = Duration::from_secs(300);
@@ -115,7 +115,7 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
     }
 }
 
-/// Forms the meta group if all of `servers` see the same servers and belong to no other one.
+/// Bootstraps the meta group if all of `servers` see the same servers and belong to no other meta group.
 async fn bootstrap<N: Node>(node: &N, servers: BTreeSet<ServerId>) {
     let all_agree =
         |answers: BTreeMap<ServerId, bool>| servers.iter().all(|id| answers.get(id) == Some(&true));
@@ -150,8 +150,8 @@ pub(crate) fn prepare_bootstrap(node: &impl Node, from: ServerId, servers: &BTre
         && meta.membership.lock().promise(from, meta.uptime())
 }
 
-/// Joins once all of `servers` have agreed. Only then is an empty store known to be new: a server that has lost its disk agrees
-/// too, and may even be the one that proposes.
+/// The second phase of a bootstrap, after all of `servers` have agreed. Only now is an empty store known to be new: a
+/// server that has lost its disk agrees too, and may even be the proposer.
 pub(crate) fn commit_bootstrap(node: &impl Node, from: ServerId, servers: &BTreeSet<ServerId>) -> bool {
     let joins = prepare_bootstrap(node, from, servers);
     if joins {
@@ -171,7 +171,7 @@ async fn add_servers<N: Node>(node: &N) {
         ask_all(node, &new, &rpc::MetaMembers).await,
         node.settings().cluster,
     );
-    // A server with another cluster id does not answer, nor does one that is starting. Both are asked again.
+    // A server with another cluster id does not respond, nor does one that is starting. Both are asked again later.
     online.retain(|id, peer| {
         let is_ours = |theirs: &BTreeSet<ServerId>| {
             peer.cluster == own || theirs.is_empty() || !theirs.is_disjoint(&known)
@@ -197,10 +197,10 @@ async fn add_servers<N: Node>(node: &N) {
     }
 }
 
-/// Removes `server` from the cluster, as the meta leader. One that still runs hands its streams over.
+/// On the meta leader, removes `server` from the cluster. If the server is online, it is evacuated first.
 ///
 /// # Errors
-/// 10202 while another change is under way, 10008 when this server stops leading.
+/// 10202 while another change is in progress, 10008 when this server loses the leadership.
 pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), ApiError> {
     let meta = node.meta();
     if node.is_online(server) {
@@ -234,7 +234,7 @@ pub async fn remove_server<N: Node>(node: &N, server: ServerId) -> Result<(), Ap
     Ok(())
 }
 
-/// The meta leader, also for a removed server, which hears of no election.
+/// The meta leader. Also works on a removed server, which is not informed of elections.
 pub(crate) fn leader(node: &impl Node) -> Option<ServerId> {
     let known = node.meta().status().leader;
     let claims = |id: &ServerId| node.claims_lead(*id, META);
@@ -245,7 +245,8 @@ pub(crate) fn leader(node: &impl Node) -> Option<ServerId> {
         .or(known)
 }
 
-/// Installs the leader's snapshot if this server was removed: it gets no entries, but has to learn where its streams go.
+/// Installs the leader's snapshot if this server was removed. It receives no more entries, but must learn where its
+/// streams move.
 async fn follow_if_removed<N: Node>(node: &N) -> Option<()> {
     let leader = leader(node).filter(|_| !seeded::has("removed-uninformed"))?;
     ask(node, leader, &rpc::MetaMembers)
@@ -265,11 +266,11 @@ async fn follow_if_removed<N: Node>(node: &N) -> Option<()> {
     .ok()
 }
 
-/// The silent servers that were removed; `known` is the last result.
+/// Returns the unresponsive servers that were removed from the cluster. `known` is the previous result.
 async fn lost_servers<N: Node>(node: &N, known: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
     let silent = node.silent();
     let removed = || &silent - &node.meta().status().members.all();
-    // A server that has only just joined may be missing in an outdated membership.
+    // A server that has only just joined may be missing from a stale membership.
     if !removed().is_subset(known) && rpc::sync_with_leader(node).await {
         removed()
     } else {

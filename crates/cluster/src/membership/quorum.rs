@@ -1,8 +1,9 @@
-//! Which lost voters count as agreeing, so that the survivors of a group can elect a leader and change its members. Entries that
-//! only the lost voters had are gone then, so each rule follows an operator's request.
+//! Stand-in votes: decides which lost voters count as agreeing, so that the survivors of a group can elect a leader and
+//! change its membership. Entries that only the lost voters had are discarded, so this happens only after an operator's
+//! rescue or removal.
 //!
-//! That is for the meta group and consumers' groups. An outdated replica of a stream could elect itself this way, so streams are
-//! [recovered](crate::reconcile::recovery) instead.
+//! It applies to the meta group and to consumer groups. A stale replica of a stream could elect itself this way, so
+//! streams are [recovered](crate::reconcile::recovery) instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,9 +15,9 @@ use natterjack_raft::member::{Heard, Members, ServerId, Status, agree_for_lost, 
 use crate::driver::is_stream;
 use crate::{LEVEL_RECOVERY, Peer};
 
-/// A rescue ends after this long at the latest.
+/// Maximum duration of a rescue.
 pub const RESCUE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-/// Silence after which a removed server counts as lost. One that still runs hands its replicas over.
+/// Silence after which a removed server counts as lost. A removed server that is still running hands over its replicas.
 pub const LOST_AFTER: Duration = Duration::from_secs(3);
 
 /// Whether all online servers take part in the recovery of streams.
@@ -26,11 +27,11 @@ pub fn manages_recovery(peers: &[Peer]) -> bool {
         .any(|peer| peer.is_online && peer.is_before(LEVEL_RECOVERY))
 }
 
-/// The servers that an operator has given up.
+/// The servers that an operator has declared lost.
 #[derive(Debug, Clone, Copy)]
 pub struct Losses<'a> {
     pub peers: &'a [Peer],
-    /// Silent servers that were removed from the cluster.
+    /// Unresponsive servers that were removed from the cluster.
     pub removed: &'a BTreeSet<ServerId>,
     pub is_rescuing: bool,
 }
@@ -55,7 +56,7 @@ impl Losses<'_> {
         }
     }
 
-    /// Answers `request` of `group` in place of server `to`, if that is lost.
+    /// Responds to `request` of `group` on behalf of server `to`, if that server is lost.
     pub fn answer(
         &self,
         to: ServerId,
@@ -72,7 +73,7 @@ impl Losses<'_> {
         report_lost(request.clone()).map(Ok)
     }
 
-    /// Makes the elections of `group` take servers that count as agreeing for online ones.
+    /// Marks the stand-ins of `group` as online in `liveness`, so that elections count them.
     pub fn add_stand_ins(
         &self,
         group: u64,
@@ -93,8 +94,8 @@ pub fn responder(members: &Members, online: &BTreeSet<ServerId>) -> Option<Serve
     first.filter(|_| !members.has_quorum(|id| online.contains(&id)))
 }
 
-/// As many lost voters as the survivors lack for a quorum. Every survivor is then needed for each vote and commit, so none of
-/// their entries is lost, and no two leaders can be elected among them.
+/// Picks just as many lost voters as the survivors need for a quorum. Every survivor is then required for each vote and
+/// commit, so none of their entries is lost, and they cannot elect two leaders.
 fn stand_ins(voters: &BTreeSet<ServerId>, is_lost: impl Fn(&ServerId) -> bool) -> Vec<ServerId> {
     let mut lost: Vec<ServerId> = voters.iter().copied().filter(is_lost).collect();
     let survivors = voters.len() - lost.len();
@@ -102,22 +103,24 @@ fn stand_ins(voters: &BTreeSet<ServerId>, is_lost: impl Fn(&ServerId) -> bool) -
     lost
 }
 
-/// During a rescue, every server that is not `online` is lost.
+/// The stand-ins during a rescue, when every server that is not `online` counts as lost.
 fn in_rescue(members: &Members, online: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
     let sets = members.voters.iter();
     sets.flat_map(|set| stand_ins(set, |id| !online.contains(id)))
         .collect()
 }
 
-/// Otherwise only offline servers that were `removed` from the cluster are, and only beside a survivor.
+/// The stand-ins outside a rescue: only offline servers that were `removed`, and only in voter sets that have a
+/// survivor.
 fn after_removal(members: &Members, removed: &BTreeSet<ServerId>) -> BTreeSet<ServerId> {
     let sets = members.voters.iter().filter(|set| !set.is_subset(removed));
     sets.flat_map(|set| stand_ins(set, |id| removed.contains(id)))
         .collect()
 }
 
-/// Whether a group may need a rescue. Most of its voters being online is not enough: one that has lost its disk does not vote
-/// until it has asked all others. It also remembers its last leader, so that server must still say that it `leads`.
+/// Whether a group may need a rescue. An online majority is not enough: a voter that has lost its disk does not vote
+/// until all its peers have responded. Such a voter also remembers its last leader, so `leads` must confirm that this
+/// server still claims the leadership.
 #[must_use]
 pub fn needs_rescue(status: &Status, online: &BTreeSet<ServerId>, leads: impl Fn(ServerId) -> bool) -> bool {
     let has_leader = status.leads || status.leader.is_some_and(leads);

@@ -1,4 +1,5 @@
-//! This server's member of the meta group: proposes changes of the assignments, and applies committed ones in the order of the log.
+//! This server's member of the meta group: proposes changes to the assignments, and applies committed ones in log
+//! order.
 
 mod snapshots;
 
@@ -24,9 +25,9 @@ use crate::membership::{self, identity};
 use crate::runtime::{AsyncRuntime, TokioRuntime, random, within};
 use crate::{Node, Notice, reconcile};
 
-/// Number of the meta group among all groups of the cluster.
+/// The group id of the meta group.
 pub const META: u64 = 0;
-/// Longest wait for a commit; then the outcome is unknown.
+/// How long to wait for a commit. After that the outcome is unknown.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Events of the meta group's member.
@@ -39,11 +40,11 @@ struct State {
     leads: Option<u64>,
     /// When the last term began.
     elected: Option<GoTime>,
-    /// Proposers, which get the index of their entry and its outcome.
+    /// Pending proposals by id. Each receives the index of its entry and the outcome.
     waiting: BTreeMap<u64, oneshot::Sender<(u64, Applied)>>,
     proposals: u64,
     saving: Saving,
-    /// Term of the first leader since the start, and the last entry known to be committed before that contact.
+    /// The term of the first leader since startup, and the last entry known to have been committed before that contact.
     first_contact: Option<(u64, u64)>,
 }
 
@@ -65,16 +66,16 @@ pub struct MetaState<Rt: AsyncRuntime = TokioRuntime> {
     changed: Notify,
     unreadable: AtomicU64,
     cluster_id: AtomicU64,
-    /// The same for each proposal of a cluster id, since an earlier one may still be committed.
+    /// Fixed, so that each proposal of a cluster id has the same value: an earlier one may still be committed.
     id_seed: u64,
     started: Rt::Instant,
-    /// Last entry that this server had when it started.
+    /// The last entry that this server had at startup.
     pub(crate) known_at_start: u64,
-    /// Whether the log was missing or damaged then.
+    /// Whether the log was missing or damaged at startup.
     pub(crate) started_without_log: AtomicBool,
     has_reached_leader: AtomicBool,
     pub(crate) has_stopped: AtomicBool,
-    /// Shared by requests that change assignments, and exclusive for a repair, which never waits for it.
+    /// Held shared by requests that change assignments, and exclusively by a repair, which never waits for it.
     pub(crate) assigning: RwLock<()>,
     pub(crate) membership: Mutex<membership::State>,
     pub(crate) reconciler: reconcile::State,
@@ -104,7 +105,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         if let Some(why) = log.log().damage() {
             tracing::error!("The list of streams is taken from other servers, as {why}");
         } else if log.extent().vote.is_none() {
-            // Either the server is new, or its disk is: then others may count on data that it has lost.
+            // Either the server is new, or its disk was replaced and peers may rely on data that it has lost.
             log.doubt();
         }
         // unbounded: a member pauses while many of its events are not applied.
@@ -183,7 +184,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.changed.notify_waiters();
     }
 
-    /// Waits until the entry at `index` is applied here.
+    /// Waits until the entry at `index` is applied locally.
     pub async fn has_applied(&self, index: u64) {
         loop {
             let changed = self.changed.notified();
@@ -208,7 +209,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.has_reached_leader.fetch_or(is_there, Ordering::Relaxed) || is_there
     }
 
-    /// Whether the entry at `index` may be from before this server started, and so may be outdated or carried out already.
+    /// Whether the entry at `index` may predate this server's start, and so may be outdated or already acted on.
     pub(crate) fn may_predate_start(&self, index: u64) -> bool {
         self.state
             .lock()
@@ -216,10 +217,11 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             .is_none_or(|(_, upto)| index <= upto)
     }
 
-    /// Commits `entry`, and returns its index once it is applied here.
+    /// Commits `entry`, and returns its index once it is applied locally.
     ///
     /// # Errors
-    /// `void` if the entry's condition does not hold, or 10008 when this server does not lead: the entry may still be committed.
+    /// `conflict` if the entry's precondition does not hold. 10008 if this server is not the leader or the commit times
+    /// out; the entry may still be committed then.
     pub async fn commit(&self, entry: &Entry, void: ApiError) -> Result<u64, ApiError> {
         match within::<Rt, _>(COMMIT_TIMEOUT + self.member().answer_delay(), self.propose(entry))
             .await
@@ -237,7 +239,8 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.propose_in(term, entry).await
     }
 
-    /// Commits an id for a cluster that has none, which comes before any stream. Returns the term that this server leads in.
+    /// Commits a cluster id if there is none, which must precede any stream. Returns the term in which this server
+    /// leads.
     pub(crate) async fn ensure_cluster_id(&self) -> Option<u64> {
         let (term, entry) = {
             let state = self.state.lock();
@@ -279,12 +282,12 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
                 member.applied(at);
                 let first = || (member.status().term, member.first_commit().unwrap_or(0));
                 let (term, upto) = state.first_contact.get_or_insert_with(first);
-                // A new leader does not know at once how far its predecessor has committed.
+                // A new leader does not immediately know its predecessor's commit index.
                 if member.mark().at.is_some_and(|applied| applied.term < *term) {
                     *upto = at.0.max(*upto);
                 }
                 if self.update_cluster_id(node, &state.registry) {
-                    // After a restart the id is needed before any leader confirms entries of the log.
+                    // After a restart the id is needed before any leader confirms the entries in the log.
                     self.write_snapshot(&state.registry);
                 }
                 self.set_applied(at);
@@ -295,14 +298,14 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         }
     }
 
-    /// Returns whether `registry` has brought the id.
+    /// Adopts the cluster id in `registry`. Returns whether it has changed.
     fn update_cluster_id(&self, node: &impl Node, registry: &Registry) -> bool {
         let id = identity::of(registry).filter(|id| self.cluster_id.swap(*id, Ordering::AcqRel) != *id);
         id.inspect(|id| node.notify(Notice::ClusterId(*id))).is_some()
     }
 
-    /// Stops the member before entry `at`, which this version cannot read. Skipping it would give this server another state than
-    /// the others for good; this way a later version continues from there.
+    /// Stops the member before entry `at`, which this version cannot decode. Skipping the entry would make this server
+    /// diverge permanently. This way a later version continues from there.
     fn stop_before(&self, state: &mut State, at: LogIndex) {
         tracing::error!(
             "Entry {at} of the list of streams is of a later version: this server follows the list no further until it is upgraded"
@@ -313,7 +316,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         state.step_down();
     }
 
-    /// The entry of a later version at which the member has stopped.
+    /// The index of the entry from a later version at which the member has stopped.
     pub fn unreadable(&self) -> Option<LogIndex> {
         Some(LogIndex(self.unreadable.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
     }
@@ -363,7 +366,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     }
 }
 
-/// Tells `node` the stored state, and attaches its member.
+/// Notifies `node` of the stored cluster id and assignments, and attaches its member to the meta group.
 pub fn join(node: &impl Node) {
     let meta = node.meta();
     node.notify(Notice::ClusterId(meta.cluster_id.load(Ordering::Acquire)));

@@ -15,21 +15,21 @@ use crate::reconcile::snapshots::Download;
 use crate::runtime::{AsyncRuntime, await_saved};
 use crate::{Node, Notice};
 
-/// Changes after which a snapshot is saved.
+/// Number of changes after which a snapshot is saved.
 const CHANGES_MAX: u64 = 1_000;
-/// Age of the oldest unsaved change at which one is saved.
+/// Age of the oldest unsaved change at which a snapshot is saved.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Changes since the last snapshot.
+/// Statistics on the last snapshot, and on the changes since.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Saving {
     pub changes: u64,
     pub bytes: u64,
-    /// Uptime at the first of them.
+    /// Uptime at the first unsaved change.
     since: Option<Duration>,
-    /// When this run last saved a snapshot.
+    /// When this process last saved a snapshot.
     pub last: Option<GoTime>,
-    /// Time it took to encode it.
+    /// How long it took to encode that snapshot.
     pub took: Duration,
 }
 
@@ -52,13 +52,13 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         self.state.lock().saving
     }
 
-    /// The applied position, unless a snapshot is being installed.
+    /// The applied state, unless a snapshot is being installed.
     fn mark(&self) -> Option<Mark> {
         let driver = self.driver.lock();
         driver.is_attached().then(|| driver.member().mark())
     }
 
-    /// The present state, for another server.
+    /// A snapshot of the current state, for a peer.
     pub(crate) fn snapshot(&self) -> Option<Pinned> {
         let state = self.state.lock();
         let mark = self.mark()?;
@@ -78,7 +78,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
         let Saving { changes, since, .. } = state.saving;
         let is_pinning = self.log.log().is_pinning();
         if is_pinning && changes == 0 {
-            // Only an absent server lacks entries, and it installs a snapshot when it is back.
+            // Only an offline server lacks entries, and it installs a snapshot when it returns.
             let is_saved = |mark: &Mark| mark.at.is_none_or(|at| at.index <= self.log.log().saved());
             if let Some(mark) = self
                 .mark()
@@ -141,7 +141,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     }
 }
 
-/// Installs another server's snapshot, because the entries up to `lack` will not come, and restarts the member from there.
+/// Installs a peer's snapshot that includes the `needed` entry, and restarts the member from it.
 pub(crate) async fn install_snapshot<N: Node>(node: &N, lack: Lack) -> Result<(), String> {
     let meta = node.meta();
     let download = Download::begin(node, META, lack, Seq(0), false).await;

@@ -1,4 +1,4 @@
-//! Disposes of the stored replicas of streams that left the meta state while this server was off.
+//! Disposes of stored replicas whose streams were removed from the meta state while this server was down.
 
 use std::sync::Weak;
 
@@ -10,7 +10,8 @@ use super::RETRY_DELAY;
 use crate::runtime::pause;
 use crate::{Disposal, Node, rpc};
 
-/// Decides on the replica of a `group` without an assignment. It is deleted only if its stream, `created` then, is known to be deleted.
+/// Decides what happens to the replica of a `group` without an assignment. It is deleted only if the stream with the
+/// creation time `created` is known to be deleted.
 pub fn disposal(registry: &Registry, group: u64, created: Option<GoTime>) -> Disposal {
     if created.is_some_and(|created| registry.is_gone(group, created)) || seeded::has("unknown-deleted") {
         Disposal::Delete
@@ -19,7 +20,7 @@ pub fn disposal(registry: &Registry, group: u64, created: Option<GoTime>) -> Dis
     }
 }
 
-/// Runs until every replica that was stored at the start is open or gone.
+/// Runs until every replica that was stored at startup is open or disposed of.
 pub(crate) async fn run<N: Node>(node: Weak<N>) {
     let mut left = node.upgrade().map(|node| node.stored()).unwrap_or_default();
     while let Some(node) = node.upgrade().filter(|_| !left.is_empty()) {

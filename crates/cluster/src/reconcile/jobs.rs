@@ -1,4 +1,4 @@
-//! Carries out the jobs of a plan.
+//! Runs the jobs of a plan.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::rpc::{self, ask, ask_all, confirm};
 use crate::runtime::{pause, within};
 use crate::{Disposal, LocalReplica as _, Node, Notice, Task, leadership};
 
-/// Longest time for one round of a change of members.
+/// Timeout of one attempt at a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a job whose effect shows only a moment later.
+/// Delay after a job whose effect becomes visible only a moment later.
 const SETTLE_DELAY: Duration = Duration::from_millis(20);
 
 pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), String> {
@@ -51,7 +51,8 @@ pub(super) async fn run<N: Node>(node: &N, group: u64, job: Job) -> Result<(), S
     Ok(())
 }
 
-/// Runs a task that commits entries. No other job runs meanwhile, so a lost quorum has to be recovered from here.
+/// Runs a task that commits entries. It blocks the stream's other jobs, so it must itself trigger the recovery of a
+/// lost quorum.
 async fn commit_task<N: Node>(node: &N, group: u64, replica: N::Replica, task: Task) -> Result<(), String> {
     let mut task = node.run_task(group, replica, task);
     loop {
@@ -132,7 +133,7 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
         .consumer_servers()
         .is_subset(&group_servers(assigned, &peers))
     {
-        // Consumers' groups need their servers until they have handed their last acks over.
+        // Consumer groups need their servers until they have passed their last acks to the stream.
         pause::<N::Rt>(POLL_INTERVAL).await;
         return recovery::recover(node, assigned.group, &replica).await;
     }
@@ -147,7 +148,7 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
         )
         .await
         {
-            // A large stream takes many rounds, and a cancelled move ends them.
+            // A large stream takes many attempts to catch up. Returning lets a cancelled move end them.
             Some(Ok(()) | Err(ChangeError::Behind(_))) => Ok(()),
             Some(Err(error)) => Err(error.to_string()),
             None => Err("its members do not commit the change".into()),
@@ -156,7 +157,7 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
     if outcome.is_err()
         && let Some(replica) = node.replica(assigned.group)
     {
-        // A leader does not notice that servers which are online have no replica any more.
+        // A leader does not notice by itself that online servers have lost their replicas.
         recovery::recover(node, assigned.group, &replica).await?;
     }
     outcome
@@ -170,7 +171,7 @@ async fn install_snapshot<N: Node>(node: &N, group: u64, replica: &N::Replica) -
     Ok(())
 }
 
-/// Replaces a member whose log has failed. After a failed sync it stays out until the server restarts.
+/// Replaces a member whose log has failed. After a failed sync the member stays stopped until the server restarts.
 async fn restart<N: Node>(replica: &N::Replica) {
     let is_due = replica
         .drive(|driver, _, _| driver.member().has_failed() && driver.raft.log().log().failure().is_none());
@@ -186,7 +187,8 @@ async fn restart<N: Node>(replica: &N::Replica) {
     pause::<N::Rt>(super::RETRY_DELAY).await;
 }
 
-/// Replaces damaged messages, and all after them, by those of another server. A leader hands over first.
+/// Repairs a damaged or diverged replica with a snapshot from a peer, which replaces the first damaged message and all
+/// later ones. A leader transfers the leadership first.
 async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(), String> {
     pause::<N::Rt>(SETTLE_DELAY).await;
     let Some(member) = replica.member().filter(|_| replica.needs_repair()) else {

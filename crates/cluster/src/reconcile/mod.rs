@@ -1,5 +1,10 @@
-//! The reconciler: brings this server's replicas in line with the assignments. It runs one job at a time for each stream name, and
-//! many names at once. Only a new configuration does not wait for a change of members, which may take long.
+//! The reconciler: brings this server's replicas in line with the assignments.
+//!
+//! It is level-triggered. Each plan compares the meta state with the condition of the local replicas, and yields at
+//! most one job per stream. Nothing about a job is stored: after a failure or a crash, the next plan derives it again.
+//!
+//! Jobs for one stream name run one at a time, and different names run concurrently. The exception is a configuration
+//! update, which does not wait for a membership change, since that may take long.
 
 pub mod cleanup;
 mod jobs;
@@ -26,16 +31,17 @@ use crate::runtime::{AsyncRuntime as _, pause, unless, within};
 use crate::{LocalReplica as _, Node, Task};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause between plans while nothing is known to have changed, for each replica and at most: a plan visits them all.
+/// Interval between plans while nothing is known to have changed. It grows with the number of replicas, since a plan
+/// visits them all.
 const PLAN_INTERVAL_EACH: Duration = Duration::from_millis(1);
 const PLAN_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// Pause before a failed job is tried again.
+/// Delay before a failed job is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Time without a leader before each attempt at a recovery.
+/// Time without a leader before each recovery attempt.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
 /// Interval at which the same error of a stream is logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
-/// Jobs that run at once.
+/// Maximum number of concurrent jobs.
 const JOBS_MAX: usize = 64;
 
 /// Account and name of a stream.
@@ -44,21 +50,21 @@ type Name = (String, String);
 /// State that the reconciler shares with the handlers of requests.
 #[derive(Debug, Default)]
 pub(crate) struct State {
-    /// Whether this server was evacuated since its start, so that no stream is refilled on it.
+    /// Whether this server was evacuated since startup. No stream is refilled onto it then.
     pub(crate) is_evacuated: AtomicBool,
     /// Groups whose replica is being opened.
     opening: Mutex<BTreeSet<u64>>,
-    /// Offline servers that an operator has taken out of a stream, by group.
+    /// Offline servers that an operator has removed from a stream, by group.
     abandoned: Mutex<BTreeMap<u64, BTreeSet<ServerId>>>,
     uploads: snapshots::Uploads,
 }
 
-/// A stream name, and whether the job on it changes members.
+/// A stream name, and whether its running job is a membership change.
 type Slot = (Name, bool);
 
 struct Ended {
     slot: Slot,
-    /// Whether another job for its stream may follow from it at once.
+    /// Whether the job may have made another job for its stream due.
     has_changed: bool,
     error: Option<String>,
 }
@@ -70,9 +76,9 @@ struct Scheduler {
     planned: VecDeque<(Name, u64, Job)>,
     /// Whether a job has changed a stream since the last plan.
     has_changed: bool,
-    /// Uptime at which the next plan is due even so.
+    /// Uptime at which the next plan is due even without a change.
     plan_at: Duration,
-    /// Uptime of the next recovery of each group without a leader.
+    /// Uptime of the next recovery attempt for each leaderless group.
     recover_at: BTreeMap<u64, Duration>,
     /// The last error of each stream whose jobs fail, and when it was logged.
     logged: BTreeMap<Name, (String, Duration)>,
@@ -136,7 +142,7 @@ impl Scheduler {
                 .into_iter()
                 .map(|group| (group, Job::Run(Task::Compare))),
         );
-        // A new stream waits until the one that had its name is closed, whose job comes first.
+        // A new stream waits until an old stream of the same name is closed. That job comes first in the list.
         let mut names = BTreeSet::new();
         let named = jobs.into_iter().filter_map(|(group, job)| {
             let name = match &job {
@@ -149,7 +155,7 @@ impl Scheduler {
             (names.insert(name.clone()) && self.is_free(&name, &job)).then_some((name, group, job))
         });
         self.planned = named.collect();
-        // With thousands of streams a plan takes longer than a job: one is not due whenever a job has ended.
+        // With thousands of streams a plan takes longer than a job, so do not plan again after every job.
         let interval = PLAN_INTERVAL_EACH * u32::try_from(open.len()).unwrap_or(u32::MAX);
         (self.plan_at, self.has_changed) = (
             meta.uptime() + interval.clamp(POLL_INTERVAL, PLAN_INTERVAL_MAX),
@@ -196,7 +202,7 @@ impl Scheduler {
         }
     }
 
-    /// Waits until a job has ended, and handles all ended ones.
+    /// Waits until a job has finished, and handles all finished jobs.
     async fn collect(&mut self, now: Duration) {
         let Some(first) = self.running.next().await else {
             return pending().await;

@@ -1,7 +1,7 @@
-//! Opens a replica: decides what its disk can be trusted for, and whether it forms the stream's group.
+//! Opens a replica: decides whether its disk may have lost data, and whether it bootstraps the stream's group.
 //!
-//! A group is formed once, by the first server of a new assignment. Any other empty replica waits for a leader, and gives no vote
-//! if the server may have had a replica before.
+//! A group is bootstrapped once, by the first server of a new assignment. Every other empty replica waits for a leader.
+//! If its server may have had a replica before, it starts as recovering and does not vote.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,19 +20,19 @@ use crate::assignment::{has_moved, servers_of};
 use crate::rpc::{self, ask_all, confirm};
 use crate::runtime::pause;
 
-/// Time after the start for which the only replica of a stream waits for the meta leader: it leads by itself, though the stream
-/// may have continued elsewhere.
+/// How long after startup the only replica of a stream waits for the meta state to catch up. It would elect itself,
+/// although the stream may have moved elsewhere.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum size of one read from the log, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// The data that a replica is opened from, with its number in the store.
+/// The data that a replica is opened from, with its local id in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     New(GroupId),
     Stored(GroupId),
-    /// A stream from before the server joined the cluster.
+    /// A standalone stream from before the server joined the cluster.
     Import(GroupId),
 }
 
@@ -50,25 +50,25 @@ pub struct Opening {
     pub assigned: Arc<Assigned>,
     /// The assigned servers, and previous ones that may still store the stream.
     pub servers: BTreeSet<ServerId>,
-    /// Whether this server may have had a replica that its store does not know.
+    /// Whether this server may have had a replica that is missing from its store.
     pub is_suspect: bool,
-    /// Whether the stream got other servers after the last meta entry that this disk had at the start.
+    /// Whether the stream was reassigned after the last meta entry that this disk had at startup.
     pub is_reassigned: bool,
     /// Term and index at which the longest log of the other online servers ends, if the stream has moved.
     pub longest: Option<(u64, u64)>,
 }
 
-/// A replica as its disk has it.
+/// A replica as loaded from disk.
 #[derive(Debug)]
 pub struct Loaded {
     pub group: StreamGroup,
     pub log: Arc<JournalLog>,
     pub mark: Mark,
-    /// The group that this server is to form.
+    /// The membership to bootstrap the group with, if that is this server's job.
     pub forms: Option<Members>,
-    /// Why it may lack data.
+    /// Why the replica may lack data.
     pub damage: Option<&'static str>,
-    /// Whether its messages were taken from segments, and its consumers are lost.
+    /// Whether its messages were rebuilt from segments, and its consumers are lost.
     pub is_rebuilt: bool,
 }
 
@@ -78,8 +78,9 @@ impl Opening {
         self.servers.iter().eq([&self.me])
     }
 
-    /// Chooses between the `stored` replica and a copy that waits for its `import`; `None` for a new, empty replica. Only the copy
-    /// that registered a stream seeds its group: another one would be a second group of the same number.
+    /// Chooses between the `stored` replica and a copy that awaits its `import`. Returns `None` for a new, empty
+    /// replica. Only the copy that registered a stream seeds its group: any other would start a second group with the
+    /// same id.
     pub fn source(&self, stored: Option<GroupId>, import: Option<GroupId>) -> Option<Source> {
         let has_registered =
             (self.is_sole() && self.assigned.is_made_by(self.me)) || seeded::has("every-import-seeds");
@@ -138,7 +139,7 @@ impl Opening {
         };
         let is_empty = log.extent() == Extent::default();
         let has_lost_journal = !is_import && log.recall(&mark, is_stored || self.is_suspect);
-        // A disk from a backup may have the only voter of a group that has since continued with other servers.
+        // A disk restored from a backup may hold the only voter of a group that has since continued with other servers.
         let is_behind = log.extent().last.map(|last| (last.term, last.index.0)) < self.longest;
         let may_be_outdated = is_stored && (self.is_reassigned || is_behind);
         if is_rebuilt || (may_be_outdated && may_lead_alone(&log, &mark)?) {
@@ -159,7 +160,8 @@ impl Opening {
     }
 }
 
-/// Whether the group has one voter at the checkpoint, or at the end of the log, where raft takes its members from.
+/// Whether the group has a single voter at the checkpoint, or at the end of the log, from where raft takes its
+/// membership.
 fn may_lead_alone(log: &JournalLog, mark: &Mark) -> io::Result<bool> {
     let is_alone = |members: &Members| members.voters.iter().all(|voters| voters.len() <= 1);
     let (extent, mut is_alone_at_end) = (log.extent(), false);
@@ -186,12 +188,13 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
             .origin(group)
             .is_some_and(|origin| is_alone(&origin.members))
     });
-    // An entry that is not applied again yet may have left the stream on this server alone.
+    // A meta entry that has not been reapplied yet may have left the stream on this server alone.
     let may_be_alone = was_alone || is_alone(&assigned.members) || meta.applied() < meta.known_at_start;
     while is_stored && may_be_alone && !meta.has_caught_up() && meta.uptime() < CATCH_UP_TIMEOUT {
         pause::<N::Rt>(POLL_INTERVAL).await;
     }
-    // This server may have removed the replica before it restarted, because of an entry that it has not applied again.
+    // This server may have deleted the replica before it restarted, because of a meta entry that it has not reapplied
+    // yet.
     if !is_stored && meta.may_predate_start(assigned.placed) && !confirm(node, &assigned).await {
         return Ok(());
     }
@@ -208,7 +211,7 @@ pub(super) async fn open<N: Node>(node: &N, assigned: Arc<Assigned>) -> Result<(
         },
         assigned,
     };
-    // In this order, a server that has reported having no copy opens none under an earlier assignment.
+    // This order ensures that a server which has reported having no replica opens none under an earlier assignment.
     meta.reconciler.opening.lock().insert(group);
     let is_current = meta
         .assigned(group)
@@ -230,7 +233,7 @@ fn may_have_lost(node: &impl Node, assigned: &Assigned) -> bool {
     meta.may_predate_start(assigned.placed) && (is_older || meta.started_without_log.load(Ordering::Relaxed))
 }
 
-/// Servers that the stream was moved from and that may still store it. An offline one counts until it is removed.
+/// Servers that the stream was moved from and that may still store it. An offline server counts until it is removed.
 async fn former_servers<N: Node>(node: &N, assigned: &Assigned) -> BTreeSet<ServerId> {
     let mut former = &servers_of(node, assigned) - &assigned.members;
     let replies = ask_all(

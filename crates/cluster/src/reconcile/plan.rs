@@ -13,12 +13,12 @@ use crate::Task;
 /// The most urgent condition of an open replica.
 #[derive(Debug, Clone)]
 pub(super) enum Condition {
-    /// The stream has continued from another copy.
+    /// The stream has continued from another replica, in a later epoch.
     Superseded,
-    /// It has had no leader for a while, and an election may not be enough.
+    /// The stream has had no leader for a while, and an election may not be enough.
     Leaderless,
     NeedsSnapshot,
-    /// Its member has failed, or did not start.
+    /// The member has failed, or did not start.
     Stopped,
     Damaged,
     Following,
@@ -99,7 +99,8 @@ pub(super) enum Step {
     HandOver,
 }
 
-/// A leader that leaves first makes the `assigned` servers voters, and one of them then takes it out of the group.
+/// A leader that is no longer `assigned` first makes the assigned servers voters, and then transfers the leadership to
+/// one of them, which removes it from the group.
 pub(super) fn next_step(me: ServerId, members: &Members, assigned: &BTreeSet<ServerId>) -> Step {
     if !assigned.contains(&me) && members.voters.len() == 1 && assigned.iter().any(|id| members.is_voter(*id))
     {

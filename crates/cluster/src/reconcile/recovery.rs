@@ -1,13 +1,18 @@
 //! Recovers a stream whose group cannot elect a leader by itself, because disks or servers were lost.
 //!
-//! A replica without a leader asks every server for its copy. Nothing happens while a server that may have the longest copy is
-//! silent, until an operator gives that server up. Then, in this order:
+//! A leaderless replica asks every server that may have a replica where its log ends. Nothing happens while a server
+//! that may have the longest log is unresponsive, until an operator declares that server lost. Then, in this order:
 //!
-//! 1. If the longest copy can still be elected, replicas that have lost data may vote for it.
-//! 2. Otherwise it is promoted to be the only voter, and adds the assigned servers like any leader.
-//! 3. If there is no copy, the meta leader starts the stream again under a new group.
+//! 1. If the longest log can still win an election, recovering replicas are permitted to vote for it.
+//! 2. Otherwise its replica is promoted to be the only voter of a new epoch, and adds the assigned servers like any
+//!    leader.
+//! 3. If there is no replica at all, the meta leader recreates the stream under a new group.
 //!
-//! A copy that turns up after 2 or 3 is set aside, never merged or deleted.
+//! Invariant: a stream continues from the longest log that an operator has not given up. A replica that reappears after
+//! 2 or 3 is set aside, never merged or deleted.
+//!
+//! Surveys and vote permissions are volatile, and are repeated after a crash. A promotion and a recreation are each a
+//! single log entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,11 +27,11 @@ use crate::rpc::{self, ask_all, ask_meta_leader, confirm};
 use crate::runtime::within;
 use crate::{LocalReplica as _, Node, Notice};
 
-/// A server's part of a stream.
+/// What a server has of a stream.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Holding {
     Nothing,
-    /// Half a snapshot, which neither votes nor counts as a copy.
+    /// A partly installed snapshot, which neither votes nor counts as a replica.
     Incomplete,
     Replica(Report),
 }
@@ -36,9 +41,9 @@ pub struct Report {
     /// Term and index of the last entry.
     last: Option<(u64, u64)>,
     pub(super) epoch: u64,
-    /// Whether it was elected last. It may have lost its quorum since.
+    /// Whether the member believes that it leads. It may have lost its quorum since.
     leads: bool,
-    /// Whether it may have lost entries that others rely on.
+    /// Whether the member may have lost entries that its peers rely on.
     is_recovering: bool,
     voters: Vec<BTreeSet<ServerId>>,
 }
@@ -58,14 +63,14 @@ struct Survey {
     /// The assigned servers and the previous ones.
     recent: BTreeSet<ServerId>,
     copies: BTreeMap<ServerId, Report>,
-    /// Servers that may have a copy, have not said so, and were not given up.
+    /// Servers that may have a replica, have not reported one, and were not declared lost.
     silent: BTreeSet<ServerId>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Decision {
     Wait,
-    /// Vote for a log that ends here.
+    /// Permit votes for a log that ends at this position.
     Elect(Position),
     Promote(ServerId, Position),
     Recreate,
@@ -98,7 +103,7 @@ impl Survey {
             },
             copy.members(),
         );
-        // An intact voter that is still assigned knows which servers matter. Any other copy may be long out of date.
+        // An intact voter that is still assigned knows which servers matter. Any other replica may be long out of date.
         let is_informed = self.assigned.contains(&best) && members.is_voter(best) && !copy.is_recovering;
         let matters = |id: &ServerId| !is_informed || self.recent.contains(id) || members.is_voter(*id);
         let may_answer = |id| self.copies.contains_key(&id) || self.silent.contains(&id);
@@ -107,7 +112,8 @@ impl Survey {
         if self.silent.iter().any(matters) || current.clone().any(|(_, other)| is_led(other)) {
             return Decision::Wait;
         }
-        // Without a voter's copy, an entry may have been committed that no copy here has: that takes a new epoch.
+        // If a voter's replica is missing, an entry may have been committed that no surveyed replica has. That requires
+        // a new epoch.
         let has_all_voters = members.all().iter().all(|id| self.copies.contains_key(id));
         if self.is_electable(best, copy, has_all_voters) {
             Decision::Elect(last)
@@ -229,7 +235,7 @@ async fn survey<N: Node>(node: &N, assigned: &Assigned) -> Survey {
     for id in servers {
         match replies.remove(&id).flatten() {
             Some(Holding::Replica(copy)) => drop(survey.copies.insert(id, copy)),
-            // An assigned server is about to open a replica, and may form the group.
+            // An assigned server is about to open a replica, and may bootstrap the group.
             Some(Holding::Nothing) if assigned.members.contains(&id) => _ = survey.silent.insert(id),
             None if !is_given_up(id) => _ = survey.silent.insert(id),
             _ => {}
@@ -264,7 +270,7 @@ async fn promote<N: Node>(
     survey: &Survey,
     last: Position,
 ) -> Result<(), String> {
-    // The meta index orders promotions that know nothing of each other.
+    // Using the meta index orders promotions that are unaware of each other.
     let epoch = survey
         .copies
         .values()
@@ -319,7 +325,7 @@ pub(crate) async fn inspect<N: Node>(node: &N, request: rpc::Inspect) -> Option<
     }))
 }
 
-/// Spares a replica that is no longer than the promoted one from being set aside.
+/// Lets the local replica join a new epoch, instead of being set aside, if its log is no longer than the promoted one.
 pub(crate) fn accept_epoch(node: &impl Node, request: &rpc::AcceptEpoch) {
     if let Some(member) = node.replica(request.group).and_then(|replica| replica.member())
         && member.epoch() == natterjack_raft::member::epoch_of(request.last.0)
@@ -350,7 +356,7 @@ mod tests {
         index: LogIndex(9),
     };
 
-    /// A stream of servers 1 to 3, whose `copies` have so many entries. An empty one is recovering.
+    /// A survey of a stream on servers 1 to 3. `copies` has the length of each log; an empty one is recovering.
     fn survey(copies: &[(ServerId, u64)], silent: &[ServerId]) -> Survey {
         let report = |entries| Report {
             last: (entries > 0).then_some((1, entries)),

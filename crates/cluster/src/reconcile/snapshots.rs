@@ -1,5 +1,21 @@
-//! Transfers snapshots to servers that need entries which the leader has purged: the state of a group at one moment and, of a stream,
-//! the messages up to there. The receiver fetches it piece by piece, while the stream goes on.
+//! Catch-up by snapshot, for a replica that needs entries which the leader has purged, or that is damaged or has
+//! diverged.
+//!
+//! The receiver drives the transfer:
+//!
+//! 1. It suspends its replica, and asks the leader, or else any online server, for a snapshot that includes the needed
+//!    entry.
+//! 2. The sender pins its state at one log index, and keeps that *upload* until it is fetched or has been idle for too
+//!    long. The stream keeps running.
+//! 3. The receiver fetches the head, and then the messages after its last intact one, chunk by chunk. A diverged
+//!    replica fetches all messages.
+//! 4. It saves a checkpoint and restarts its member, which catches up from the log.
+//!
+//! A snapshot from an earlier epoch is rejected. If the transfer fails after messages were modified, the replica stays
+//! suspended, and the next attempt continues after the messages that it already has. After a crash it restarts from its
+//! previous checkpoint.
+//!
+//! A snapshot of the meta group is only a head.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,32 +34,32 @@ use crate::meta::META;
 use crate::runtime::{await_saved, random};
 use crate::{LocalReplica as _, Node, Notice, Service};
 
-/// Snapshots that are served at a time: each keeps files from being removed.
+/// Maximum number of concurrent uploads. Each prevents files from being removed.
 const UPLOADS_MAX: usize = 16;
-/// Time without a request after which one is dropped.
+/// Time without a request after which an upload is dropped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Asks for a snapshot, or for a piece of one.
+/// Requests a new snapshot, or a chunk of one.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Request {
-    /// The upload that the piece is of; 0 begins one.
+    /// The upload to read from, or 0 to start one.
     #[prost(uint64, tag = "1")]
     upload: u64,
-    /// To begin: the group.
+    /// For a new upload: the group.
     #[prost(uint64, tag = "2")]
     group: u64,
-    /// To begin: the snapshot must include this entry.
+    /// For a new upload: an entry that the snapshot must include.
     #[prost(uint64, tag = "3")]
     at_least: u64,
-    /// To begin: the last message that the receiver has.
+    /// For a new upload: the last message that the receiver has.
     #[prost(uint64, tag = "4")]
     have: u64,
-    /// Where the piece begins: at this byte of the head, or with `of_messages` at this sequence.
+    /// Where the chunk starts: a byte offset in the head, or with `of_messages` a sequence.
     #[prost(uint64, tag = "5")]
     from: u64,
     #[prost(bool, tag = "6")]
     of_messages: bool,
-    /// To begin: no message may be damaged.
+    /// For a new upload: whether the sender must have no damaged message.
     #[prost(bool, tag = "7")]
     must_be_intact: bool,
 }
@@ -101,8 +117,8 @@ impl Uploads {
                 .as_ref()
                 .map(|messages| copy::read(messages, Seq(request.from)))
                 .unwrap_or_default();
-            // Without that message, limits would evict others than on this server until the erase is applied. The receiver
-            // keeps the earlier pieces, and continues from a new snapshot.
+            // Without the erased message, limits would evict different messages on the receiver until it applies the
+            // erase. The receiver keeps the earlier chunks, and continues from a new snapshot.
             let erased = upload
                 .messages
                 .as_ref()
@@ -129,7 +145,7 @@ impl Uploads {
     }
 }
 
-/// Answers a request for a snapshot or a piece.
+/// Handles a request for a snapshot or a chunk.
 ///
 /// # Errors
 /// When this server cannot provide it.
@@ -155,7 +171,7 @@ pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
         .into())
 }
 
-/// A snapshot on another server.
+/// A snapshot that is being fetched from another server.
 pub(crate) struct Download<'a, N> {
     node: &'a N,
     server: ServerId,
@@ -163,7 +179,7 @@ pub(crate) struct Download<'a, N> {
 }
 
 impl<'a, N: Node> Download<'a, N> {
-    /// Fetches the head of a snapshot: from the leader that noticed the `lack`, or else from any online server.
+    /// Starts a download and fetches the head, from the leader named in `needed` or else from any online server.
     pub(crate) async fn begin(
         node: &'a N,
         group: u64,
@@ -223,7 +239,7 @@ impl<'a, N: Node> Download<'a, N> {
     }
 }
 
-/// Brings a replica up to date from another server. If none has a snapshot, the replica continues as it was.
+/// Installs a snapshot from a peer. If no peer can provide one, the replica resumes unchanged.
 pub(super) async fn install<N: Node>(
     node: &N,
     group: u64,

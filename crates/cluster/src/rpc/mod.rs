@@ -21,13 +21,13 @@ use serde_json::Value;
 use crate::runtime::{pause, unless, within};
 use crate::{Node, Service, assignment, membership};
 
-/// Interval of requests to the servers of a stream without a leader.
+/// Delay between requests to the servers of a leaderless stream.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Interval of checks whether a server that was asked is still online.
+/// Interval between checks whether the called server is still online.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Longest wait for an entry of the meta log that is on its way.
+/// How long to wait for a meta entry that is in flight.
 pub(crate) const ENTRY_TIMEOUT: Duration = Duration::from_millis(250);
-/// Longest wait for all entries that the meta leader has.
+/// How long to wait for the meta state to catch up with the leader's.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub trait Rpc: Serialize + DeserializeOwned + Sync {
@@ -106,7 +106,7 @@ pub fn encode_reply<R: Rpc>(reply: &R::Reply) -> io::Result<Bytes> {
     Ok(serde_json::to_vec(reply)?.into())
 }
 
-/// Gives up once the server counts as offline: one that is paused or cut off keeps its connections open.
+/// Gives up once the server counts as offline, because a paused or partitioned server keeps its connections open.
 async fn call<N: Node>(node: &N, server: ServerId, request: String) -> Option<Bytes> {
     let is_offline = async {
         while node.is_online(server) {
@@ -119,7 +119,7 @@ async fn call<N: Node>(node: &N, server: ServerId, request: String) -> Option<By
     unless(is_offline, reply).await?.ok()
 }
 
-/// Asks a server, which may be this one. `None` when there is no reply.
+/// Sends a request to a server, which may be this one. Returns `None` if there is no reply.
 pub async fn ask<N: Node, R: Rpc>(node: &N, server: ServerId, request: &R) -> Option<R::Reply> {
     serde_json::from_slice(&Box::pin(call(node, server, encode(request).ok()?)).await?).ok()
 }
@@ -132,7 +132,7 @@ async fn ask_tagged<N: Node, R: Rpc>(
     Some((server, ask(node, server, request).await?))
 }
 
-/// The replies of those `servers` that give one.
+/// Sends a request to all `servers`, and returns the replies that arrive.
 pub async fn ask_all<N: Node, R: Rpc>(
     node: &N,
     servers: &BTreeSet<ServerId>,
@@ -147,7 +147,8 @@ pub async fn ask_meta_leader<N: Node, T, R: Rpc<Reply = Option<T>>>(node: &N, re
     ask(node, membership::leader(node)?, request).await?
 }
 
-/// Sends a request that only a stream's leader answers to all its servers. Returns the first that answers, and its reply.
+/// Sends a request that only a stream's leader answers to all servers of the stream. Returns the first server that
+/// answers, and its reply.
 pub async fn ask_leader<N: Node, T, R: Rpc<Reply = Option<T>>>(
     node: &N,
     assigned: &Assigned,
@@ -162,7 +163,8 @@ pub async fn ask_leader<N: Node, T, R: Rpc<Reply = Option<T>>>(
     }
 }
 
-/// The same, repeated for at most `limit`: an election may be under way, and a new server does not answer yet.
+/// Like [`ask_leader`], but retries for up to `limit`: an election may be in progress, or a new server may not respond
+/// yet.
 pub async fn await_leader<N: Node, T, R: Rpc<Reply = Option<T>>>(
     node: &N,
     assigned: &Assigned,
@@ -177,11 +179,11 @@ pub async fn await_leader<N: Node, T, R: Rpc<Reply = Option<T>>>(
             pause::<N::Rt>(RETRY_DELAY).await;
         }
     };
-    // A new group syncs and exchanges messages about eight times before its leader serves.
+    // A new group needs about eight syncs and message exchanges before its leader serves.
     within::<N::Rt, _>(limit + node.meta().member().answer_delay() * 4, asking).await
 }
 
-/// Waits until this server has the meta state as its leader has it now. Returns whether it does.
+/// Waits until this server has applied everything that the meta leader has applied now. Returns whether it has.
 pub async fn sync_with_leader<N: Node>(node: &N) -> bool {
     let Some(index) = ask_meta_leader(node, &MetaIndex).await else {
         return false;
@@ -191,8 +193,8 @@ pub async fn sync_with_leader<N: Node>(node: &N) -> bool {
         .is_some()
 }
 
-/// Whether the meta leader has the stream as `assigned` says. This server's state may be old, above all after a restart, and acting
-/// on it would undo later changes. Waits a moment for another entry before it returns `false`.
+/// Whether `assigned` is still current on the meta leader. The local meta state may be stale, especially after a
+/// restart, and acting on it would undo later changes. Waits briefly for the next entry before it returns `false`.
 pub(crate) async fn confirm<N: Node>(node: &N, assigned: &Assigned) -> bool {
     let (
         applied,

@@ -14,47 +14,49 @@ use crate::reconcile::recovery::{self, Holding};
 use crate::runtime::within;
 use crate::{LocalReplica as _, Node, Notice, dispatch, membership, requests};
 
-/// Longest wait for the effect of a request; the requester gives up a little later.
+/// How long a handler waits for a request to take effect. The requester times out a little later.
 pub const EFFECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 requests! {
-    /// Does the server agree to form a meta group of these servers?
+    /// First phase of a bootstrap. Returns whether the server agrees to a meta group of these servers.
     pub PrepareBootstrap = "Found" { servers: BTreeSet<ServerId> } -> bool;
-    /// The same once all have agreed; a server that agrees again trusts its empty store.
+    /// Second phase, once all have agreed. A server that agrees again treats its empty store as new.
     pub CommitBootstrap = "Begin" { servers: BTreeSet<ServerId> } -> bool;
-    /// The members of its meta group; none before the bootstrap.
+    /// Returns the members of the server's meta group, which is empty before the bootstrap.
     pub MetaMembers = "Members" -> BTreeSet<ServerId>;
-    /// The last entry that the meta leader has applied.
+    /// Returns the last index that the meta leader has applied.
     pub MetaIndex = "Current" -> Option<u64>;
     /// Waits until the server has applied this entry of the meta log.
     pub AwaitApplied = "Applied" { index: u64 } -> bool;
-    /// Does the meta leader have the stream with the configuration and the servers of these entries?
+    /// Returns whether the stream's configuration and assignment on the meta leader are from these meta entries.
     pub IsAssigned = "Listed" { group: u64, version: u64, placed: u64 } -> Option<bool>;
-    /// Tells the server that it was removed from the cluster.
+    /// Notifies the server that it was removed from the cluster.
     pub Removed = "Removed" -> ();
-    /// Tells the server that its streams are being moved away. Did it know?
+    /// Notifies the server that it is being evacuated. Returns whether it already knew.
     pub Evacuated = "Evacuated" -> bool;
-    /// May streams with too few replicas get one there?
+    /// Returns whether the server accepts replicas of under-replicated streams.
     pub TakesReplicas = "TakesReplicas" -> bool;
-    /// Its bytes for streams on disk and in memory.
+    /// Returns the server's storage limits on disk and in memory, in bytes.
     pub Capacity = "Room" -> (u64, u64);
-    /// Does its store have a replica of the stream?
+    /// Returns whether the server stores a replica of the stream.
     pub Stores = "Stores" { group: u64 } -> bool;
-    /// Does it lead the stream, in a group without the requester?
+    /// Returns whether the server leads the stream, and the requester is no longer a member.
     pub LeadsWithout = "Left" { group: u64 } -> bool;
-    /// The voters of a stream, from its leader.
+    /// Returns the voters of a stream, if the server is its leader.
     pub Voters = "Voters" { group: u64 } -> Option<BTreeSet<ServerId>>;
-    /// Its copy of a stream, once it has applied entry `placed` of the meta log. `None` while that is changing.
+    /// Describes the server's replica of a stream, once it has applied meta entry `placed`. Returns `None` while the
+    /// replica is in transition.
     pub Inspect = "Inspect" { group: u64, placed: u64 } -> Option<Holding>;
-    /// Tells the server that a stream continues in `epoch`, from a log that ends at this term and index.
+    /// Notifies the server that a stream continues in `epoch`, from a log that ends at this term and index.
     pub AcceptEpoch = "AcceptEpoch" { group: u64, epoch: u64, last: (u64, u64) } -> ();
-    /// Tells the server that an operator has taken these offline servers out of a stream.
+    /// Notifies the server that an operator has removed these offline servers from a stream.
     pub Abandon = "Abandon" { group: u64, servers: BTreeSet<ServerId> } -> ();
-    /// Asks the meta leader to start a stream again that no server has a copy of.
+    /// Asks the meta leader to recreate a stream of which no server has a replica.
     pub Recreate = "Recreate" { group: u64, placed: u64 } -> Option<bool>;
-    /// Asks the meta leader to add a stream that the requester had alone, with its configuration as JSON. The reply says why not.
+    /// Asks the meta leader to register a standalone stream of the requester, with its configuration as JSON. Returns
+    /// the reason for a rejection.
     pub Import = "Bring" { account: String, created: i64, config: String } -> Option<String>;
-    /// The last sequence of a stream that the server has not imported yet.
+    /// Returns the last sequence of a stream that the server has not imported yet.
     pub ImportLastSeq = "OwnLastSeq" { account: String, name: String } -> Option<u64>;
 }
 

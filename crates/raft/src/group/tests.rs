@@ -1,4 +1,4 @@
-//! A group of one over a real store: proposals, restarts, snapshots, and openraft's own suite for logs.
+//! Tests of a single-member group on a real store: proposals, restarts, snapshots, and openraft's storage test suite.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-/// Adds numbers up.
+/// A state machine that sums numbers.
 #[derive(Debug, Default)]
 struct Sum(u64);
 

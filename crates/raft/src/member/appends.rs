@@ -1,8 +1,19 @@
-//! Sends a member its entries ahead of its answers, so that a leader does not wait for one disk before it uses the next.
+//! Log replication to one follower. Append requests are pipelined, so the leader does not wait for the follower's sync
+//! before it sends more entries.
 //!
 //! ```text
-//!   openraft's requests ─▶ news of a commit, and spare entries, wait for more ─▶ sent in order ─▶ answers in order ─▶ openraft
+//!   openraft's requests ─▶ optional delay ─▶ sent in order ─▶ responses in order ─▶ openraft
 //! ```
+//!
+//! Two kinds of request are delayed by a few milliseconds. A request that only advances the commit index waits for
+//! entries to piggyback on. Small batches for a follower that the quorum does not need wait to be merged with later
+//! ones (see `lazy_replication`).
+//!
+//! Invariant: a request never overtakes an earlier one. Small and large requests use different channels, so a large
+//! request waits until the small ones are answered, and small requests follow large ones on the bulk channel.
+//!
+//! The pipeline ends with the first error, conflict or partial success, and openraft starts a new one from the last
+//! confirmed entry. It has no durable state.
 
 use std::collections::VecDeque;
 use std::future::{Pending, pending, poll_fn};
@@ -23,46 +34,47 @@ use super::body::Body;
 use super::network::{Connection, Transport, Way};
 use super::types::{MemberTypes, RaftLogId};
 
-/// Requests without an answer. A member answers more than twice as many of a group at a time.
+/// Maximum number of unanswered requests. A follower handles more than twice as many concurrent calls per group.
 const AHEAD_MAX: usize = 7;
-/// Time for which news of a commit wait for entries to go with.
+/// How long a request that only advances the commit index waits for entries to piggyback on.
 const NEWS_WAIT: Duration = Duration::from_millis(2);
-/// Time for which a follower that a quorum does not need waits for more entries.
+/// How long entries are delayed for a follower that the quorum does not need.
 const SPARE_WAIT: Duration = Duration::from_millis(2);
-/// Fewest messages of a batch. Followers wait only while batches come, since they gain little otherwise.
+/// Minimum number of messages that counts as a batch. Replication is lazy only while batches arrive, since it gains
+/// little otherwise.
 const BATCH_MESSAGES_MIN: u32 = 16;
-/// Time without a batch after which followers stop waiting.
+/// Time without a batch after which lazy replication stops.
 const BATCHES_END: Duration = Duration::from_millis(10);
-/// Most bytes of a request that waits: larger ones gain nothing from sharing a sync.
+/// Maximum size of a delayed request, in bytes. Larger requests gain nothing from sharing a sync.
 const SPARE_BYTES_MAX: usize = 96 * 1024;
-/// No more requests follow one that has been without an answer for so long. openraft takes an answer for one to all
-/// requests made before it came, and a leader must not think for longer that it was heard.
+/// The pipeline accepts no new request while its oldest one has been unanswered for this long. openraft credits a
+/// response to all requests made before it arrived, so this limits how far the leader can overestimate its lease.
 const LATE: Duration = Duration::from_millis(100);
 
 type Answer<Rt> = io::Result<AppendEntriesResponse<MemberTypes<Rt>>>;
 type Wait<Rt> = <Rt as AsyncRuntime>::Timeout<(), Pending<()>>;
 pub(super) type Told<Rt> = io::Result<StreamAppendResult<MemberTypes<Rt>>>;
 
-/// A request that was sent.
+/// A request that awaits its response.
 struct Sent<Rt: AsyncRuntime> {
     at: Rt::Instant,
     prev: Option<RaftLogId>,
     last: Option<RaftLogId>,
-    /// Whether it has entries that waited.
+    /// Whether its entries were delayed by lazy replication.
     has_waited: bool,
 }
 
-/// A request that is not sent yet, and the end of its wait.
+/// The next request to send, and its delay.
 struct Next<Rt: AsyncRuntime> {
     request: AppendEntriesRequest<MemberTypes<Rt>>,
     wait: Option<Pin<Box<Wait<Rt>>>>,
-    /// Whether its entries wait, or have waited, for more.
+    /// Whether lazy replication delays, or has delayed, its entries.
     is_spare: bool,
-    /// The request as it is sent, once its wait is over.
+    /// The encoded request, once the delay is over.
     body: Option<Bytes>,
 }
 
-/// Number of messages in `request`, if it has nothing else and is small enough to wait.
+/// Returns the number of messages in `request`, if it contains only messages and is small enough to be delayed.
 fn small_messages<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Option<u32> {
     let (mut messages, mut bytes) = (0_u32, 0);
     for entry in &request.entries {
@@ -75,25 +87,25 @@ fn small_messages<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<R
     (messages > 0 && bytes <= SPARE_BYTES_MAX).then_some(messages)
 }
 
-/// Last entry of `request`, or the one that it follows.
+/// Returns the last entry of `request`, or its previous log id if it has no entries.
 fn last_of<Rt: AsyncRuntime>(request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Option<RaftLogId> {
     let last = request.entries.last().map(|entry| entry.log_id);
     last.or(request.prev_log_id)
 }
 
-/// Requests and answers of one connection, until one fails.
+/// The pipelined requests of one connection, until one fails.
 pub(super) struct Appends<Rt: AsyncRuntime, S, T> {
     connection: Connection<T>,
-    /// openraft's requests; `None` after the last.
+    /// openraft's requests, or `None` once that stream has ended.
     requests: Option<S>,
     next: Option<Next<Rt>>,
     sent: VecDeque<Sent<Rt>>,
     answers: FuturesOrdered<BoxFuture<'static, Answer<Rt>>>,
-    /// Way of the last request.
+    /// The channel of the last request sent.
     way: Way,
-    /// Whether the last answer to a request that did not wait came within [`SPARE_WAIT`].
+    /// Whether the last undelayed request was answered within [`LAZY_DELAY`].
     was_prompt: bool,
-    /// Time of the last request with a batch of messages.
+    /// When the last request with a batch of messages arrived.
     batched_at: Option<Rt::Instant>,
 }
 
@@ -116,7 +128,8 @@ where
         }
     }
 
-    /// The next answer. Nothing follows a failure, or an answer that a request was not taken as a whole.
+    /// Returns the next response, and the pipeline if it can continue. It cannot after an error, or if the follower did
+    /// not accept the whole request.
     pub(super) async fn answer(mut self) -> Option<(Told<Rt>, Option<Self>)> {
         let (answer, sent) = poll_fn(|context| self.poll(context)).await?;
         if !sent.has_waited {
@@ -146,7 +159,7 @@ where
         }
     }
 
-    /// Takes the next request from openraft, unless there is one that cannot be sent yet.
+    /// Takes the next request from openraft, unless the pipeline is full or a request is still waiting to be sent.
     fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let is_late = self.sent.front().is_some_and(|sent| sent.at.elapsed() > LATE);
         let is_full = is_late || self.sent.len() >= AHEAD_MAX;
@@ -161,7 +174,7 @@ where
             return Poll::Pending;
         };
         match request {
-            // It says what news held back before it say.
+            // This replaces a delayed commit update, since it carries the commit index too.
             Some(request) => {
                 let is_spare = self.may_wait(&request);
                 let wait = if request.entries.is_empty() {
@@ -186,7 +199,7 @@ where
         Poll::Ready(())
     }
 
-    /// Whether a quorum can commit `request` without this member.
+    /// Whether `request` may be delayed, because a quorum can commit it without this follower.
     fn may_wait(&mut self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> bool {
         let (Some(messages), Some(last)) = (small_messages(request), last_of(request)) else {
             return false;
@@ -200,7 +213,7 @@ where
             && self.connection.may_wait(last, is_prompt)
     }
 
-    /// Adds the entries that came during its wait to the next request.
+    /// Merges the entries that arrived during the delay into the queued request.
     fn gather(&mut self, context: &mut Context<'_>) {
         let (Some(next), Some(requests)) = (self.next.as_mut(), self.requests.as_mut()) else {
             return;
@@ -210,13 +223,13 @@ where
                 next.request.entries.append(&mut later.entries);
                 next.request.leader_commit = later.leader_commit;
             }
-            // openraft begins another stream from what the answers confirm.
+            // End the pipeline. openraft starts a new one from the last confirmed entry.
             Poll::Ready(_) => self.requests = None,
             Poll::Pending => {}
         }
     }
 
-    /// Sends the next request when its wait is over and it cannot overtake others.
+    /// Sends the queued request once its delay is over and it cannot overtake earlier requests.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(next) = self.next.as_mut() else {
             return Poll::Pending;
@@ -300,10 +313,10 @@ mod tests {
 
     type Member = MemberTypes<TokioRuntime>;
 
-    /// A member that answers when the test says so.
+    /// A mock follower whose responses the test supplies.
     #[derive(Clone)]
     struct Remote {
-        /// The last index of each request, and its way.
+        /// The last index and the channel of each received request.
         heard: Sender<(u64, Way)>,
         replies: Arc<Mutex<Receiver<Reply>>>,
     }
@@ -330,7 +343,7 @@ mod tests {
         .to_raft()
     }
 
-    /// Entries after `prev` up to `last`, each of so many bytes.
+    /// A request with the entries after `prev` up to `last`, each of size `bytes`.
     fn request(prev: u64, last: u64, bytes: usize) -> AppendEntriesRequest<Member> {
         let vote = Vote {
             term: 1,
@@ -349,7 +362,7 @@ mod tests {
         }
     }
 
-    /// A connection to a member that the test plays.
+    /// The test's end of a connection to a mock follower.
     struct Played {
         requests: Sender<AppendEntriesRequest<Member>>,
         heard: Receiver<(u64, Way)>,
@@ -361,7 +374,7 @@ mod tests {
         play_as(2, &Arc::default()).await
     }
 
-    /// Network of the leader of a group of three.
+    /// The leader's network in a group of three.
     fn network(heard: Sender<(u64, Way)>, replies: Receiver<Reply>, thrift: &Arc<Thrift>) -> Network<Remote> {
         let mark = Mark {
             members: Members::voting([1, 2, 3]),
@@ -381,7 +394,7 @@ mod tests {
         }
     }
 
-    /// Plays member `to` of a group of three, whose leader's connections share `thrift`.
+    /// Connects to mock follower `to` in a group of three. The leader's connections share `lazy_replication`.
     async fn play_as(to: ServerId, thrift: &Arc<Thrift>) -> Played {
         let ((requests, mut queue), (heard_by, heard)) = (channel(8), channel(8));
         let ((replies, given), (tell, told)) = (channel(8), channel(8));
@@ -419,7 +432,7 @@ mod tests {
             played.replies.try_send(Reply::Whole(true)).unwrap();
             assert_eq!(played.told.recv().await.unwrap().unwrap(), Ok(Some(id(index))));
         }
-        // With nothing to go with, they go alone.
+        // Without entries to piggyback on, a commit update is sent by itself.
         played.requests.try_send(request(3, 3, 1)).unwrap();
         assert_eq!(played.heard.recv().await, Some((3, Way::Quick)));
     }
@@ -474,7 +487,7 @@ mod tests {
     }
 
     impl Played {
-        /// Offers `request`; gives the last index that the member gets without a wait.
+        /// Submits `request`. Returns the last index that the follower receives without a delay.
         async fn offer(&mut self, request: AppendEntriesRequest<Member>) -> Option<u64> {
             self.requests.try_send(request).unwrap();
             let heard = timeout(Duration::from_millis(1), self.heard.recv()).await;
@@ -487,7 +500,7 @@ mod tests {
         }
     }
 
-    /// Two followers that may wait and have answered entry 1 promptly.
+    /// Two followers with lazy replication enabled, which have answered entry 1 promptly.
     async fn prompt_pair() -> (Played, Played) {
         let thrift = Arc::<Thrift>::default();
         thrift.set(true);
@@ -505,7 +518,7 @@ mod tests {
         assert_eq!(first.offer(messages(2, 20)).await, Some(2));
         assert_eq!(spare.offer(messages(2, 20)).await, None);
         spare.requests.try_send(messages(3, 20)).unwrap();
-        // The first follower never answers, and holds nothing up.
+        // The first follower never answers, which must not block the second.
         let heard = timeout(SPARE_WAIT, spare.heard.recv()).await.unwrap();
         assert_eq!(heard, Some((3, Way::Quick)));
         assert_eq!(spare.agree().await, Some(id(3)));

@@ -1,4 +1,4 @@
-//! Content of a log entry of a replicated group, in the terms of the store. Never encoded as text.
+//! Log entries, positions, votes and membership of a replicated group, in the store's types.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,13 +12,13 @@ use sha2::{Digest as _, Sha256};
 use super::wire;
 use crate::types::NodeId;
 
-/// Number of a server within a group.
+/// Id of a server in a group.
 pub type ServerId = NodeId;
 
 /// Digits of [`server_key`].
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The number of the server with this name: the eight characters by which official tools know it as a peer.
+/// Derives a server's id from its name. The bytes are the eight characters of the peer id that NATS tools show.
 #[must_use]
 pub fn server_id(name: &str) -> ServerId {
     let hash = Sha256::digest(name.as_bytes());
@@ -28,7 +28,7 @@ pub fn server_id(name: &str) -> ServerId {
     })
 }
 
-/// A server's number as official tools show it. Unprintable characters become question marks.
+/// Formats a server id as the peer id that NATS tools show. Other bytes than letters and digits become question marks.
 #[must_use]
 pub fn server_key(id: ServerId) -> String {
     let digit = |byte: u8| {
@@ -44,9 +44,9 @@ pub fn server_key(id: ServerId) -> String {
 /// Position of an entry in a replicated log. Logs with the same entry at a position have the same entries before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
-    /// Term of the leader that made the entry.
+    /// Term of the leader that created the entry.
     pub term: u64,
-    /// Index; the first is 1.
+    /// Log index, starting at 1.
     pub index: LogIndex,
 }
 
@@ -59,20 +59,21 @@ impl fmt::Display for Position {
 /// The last vote of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Vote {
-    /// Its term.
+    /// The term of the vote.
     pub term: u64,
-    /// Server that got it.
+    /// The candidate that was voted for.
     pub server: ServerId,
-    /// Whether a quorum gave it, so that the server leads.
+    /// Whether a quorum granted the vote, which makes the candidate the leader.
     pub committed: bool,
 }
 
-/// The servers of a group.
+/// The membership of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Members {
-    /// Voting servers. There are two sets during a change, and a decision needs a quorum of both.
+    /// The voters. During a membership change there are two sets (joint consensus), and a decision needs a quorum of
+    /// both.
     pub voters: Vec<BTreeSet<ServerId>>,
-    /// Servers that get all entries without a vote.
+    /// Servers that receive all entries but do not vote.
     pub learners: BTreeSet<ServerId>,
 }
 
@@ -86,26 +87,26 @@ impl Members {
         }
     }
 
-    /// Whether exactly `servers` vote, with no learner and no change under way.
+    /// Whether exactly `servers` are the voters, with no learner and no membership change in progress.
     #[must_use]
     pub fn are_voting(&self, servers: &BTreeSet<ServerId>) -> bool {
         self.learners.is_empty() && self.voters.iter().all(|set| set == servers)
     }
 
-    /// Whether `server` has a vote.
+    /// Whether `server` is a voter.
     #[must_use]
     pub fn is_voter(&self, server: ServerId) -> bool {
         self.voters.iter().any(|set| set.contains(&server))
     }
 
-    /// Whether the servers for which `is_there` holds are a quorum of every set of voters.
+    /// Whether the servers for which `is_counted` holds form a quorum of every set of voters.
     #[must_use]
     pub fn has_quorum(&self, is_there: impl Fn(ServerId) -> bool) -> bool {
         let mut sets = self.voters.iter();
         sets.all(|set| set.iter().filter(|id| is_there(**id)).count() > set.len() / 2)
     }
 
-    /// All servers, once each.
+    /// All voters and learners.
     #[must_use]
     pub fn all(&self) -> BTreeSet<ServerId> {
         self.voters
@@ -133,14 +134,14 @@ impl Members {
 pub enum Body {
     /// A new leader's first entry.
     Blank,
-    /// New servers of the group.
+    /// A membership change.
     Members(Members),
     /// Messages or a command.
     Entry(EntryBody),
 }
 
 impl Body {
-    /// Approximate memory in use, bytes.
+    /// Approximate memory use, in bytes.
     #[must_use]
     pub fn size(&self) -> usize {
         match self {
@@ -189,8 +190,8 @@ impl RaftPayload for Body {
     }
 }
 
-// openraft requires these with its `serde` feature, which the group of one in this crate needs. Members always use the
-// bytes of `wire`, and so do these.
+// openraft's `serde` feature, which `RaftGroup` needs, requires these impls. They use the protobuf encoding of `wire`,
+// like everything else in a member.
 impl Serialize for Body {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(&wire::encode_body(self))

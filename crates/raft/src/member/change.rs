@@ -1,4 +1,10 @@
-//! Changes of a group that its leader carries out: other members, or another leader.
+//! Membership changes and leadership transfers, both run by the leader.
+//!
+//! A membership change adds the new servers as learners, waits for them to catch up, switches the voters by joint
+//! consensus, and then removes the old servers. Each step is a log entry, so an interrupted change leaves a valid
+//! membership and can be repeated.
+//!
+//! A transfer defers new proposals until the target has the whole log, and then asks the target to start an election.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -10,31 +16,32 @@ use openraft::{AsyncRuntime, ChangeMembers, RaftMetrics};
 use super::types::MemberTypes;
 use super::{LEASE_MS, Member, Members, ServerId};
 
-/// Longest wait of one change for new members to catch up. They go on catching up afterwards.
+/// How long one membership change waits for new members to catch up. They keep catching up afterwards.
 const CATCH_UP: Duration = Duration::from_secs(2);
-/// Most entries that a member may lack to become leader.
+/// Maximum number of entries by which the target of a leadership transfer may lag.
 const NEAR: u64 = 10_000;
-/// Time for that member to get all entries, and to become leader, beyond the measured time of its answers.
+/// How long the target of a transfer may take to catch up, and again to win the election. Its measured response time is
+/// added.
 const HAND_OVER: Duration = Duration::from_millis(LEASE_MS);
 
-/// Reason why the members of a group could not be changed.
+/// Why a membership change or a leadership transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// This member does not lead, or does not know yet that it does.
+    /// This member is not the leader, or does not know yet that it is.
     #[error("this server does not lead the group")]
     NotLeading,
-    /// Another change is under way.
+    /// Another change is in progress.
     #[error("the group's members are being changed already")]
     Busy,
-    /// A server lacks entries.
+    /// This server has not caught up.
     #[error("server {0} has not caught up")]
     Behind(ServerId),
-    /// Raft refuses.
+    /// openraft returned an error.
     #[error("raft: {0}")]
     Raft(String),
 }
 
-/// Cleans up after a change, also if its caller stops waiting.
+/// Cleans up after a change, even if its future is cancelled.
 struct OnDrop<F: Fn()>(F);
 
 impl<F: Fn()> Drop for OnDrop<F> {
@@ -44,10 +51,10 @@ impl<F: Fn()> Drop for OnDrop<F> {
 }
 
 impl<Rt: AsyncRuntime> Member<Rt> {
-    /// Changes the members of the group. New ones catch up before they get a vote.
+    /// Changes the membership of the group. New members catch up before they become voters.
     ///
     /// # Errors
-    /// [`ChangeError`]. A change that was begun may be half done then; ask again.
+    /// [`ChangeError`]. The change may be partly done then, and the caller should retry.
     pub async fn change(&self, members: &Members) -> Result<(), ChangeError> {
         if self.reporter.leads().is_none() {
             return Err(ChangeError::NotLeading);
@@ -65,7 +72,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let (before, wanted) = (had.all(), members.all());
         let fail = |error: String| ChangeError::Raft(error);
         for id in wanted.difference(&before) {
-            // openraft's own wait ends for a server that never answered, if the log is short.
+            // openraft's own wait is useless: if the log is short, it succeeds even for a server that never responded.
             let learned = self.raft.add_learner(*id, (), false).await;
             learned.map_err(|error| fail(error.to_string()))?;
         }
@@ -82,8 +89,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         Ok(())
     }
 
-    /// Waits until the new voters of `members` have the log as it is now, since commits would wait for them. A group that only
-    /// grows goes on without some of them, if the others are a quorum.
+    /// Waits until the new voters in `members` have the current log, since commits would otherwise stall on them. A
+    /// group that only grows proceeds with lagging voters, as long as the rest form a quorum.
     async fn await_voters(&self, had: &Members, members: &Members) -> Result<(), ChangeError> {
         let voters: BTreeSet<ServerId> = members.voters.iter().flatten().copied().collect();
         let last = self.raft.metrics().borrow_watched().last_log_index;
@@ -104,11 +111,11 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
     }
 
-    /// Transfers the leadership to `to`, and waits until this member no longer leads. New proposals wait until `to` has
-    /// all entries, and are refused once it leads.
+    /// Transfers the leadership to `to`, and waits until this member is no longer the leader. New proposals are
+    /// deferred meanwhile, and are refused once `to` leads.
     ///
     /// # Errors
-    /// [`ChangeError`]; this member leads on then.
+    /// [`ChangeError`]. This member remains the leader then.
     pub async fn transfer(&self, to: ServerId) -> Result<(), ChangeError> {
         let status = self.status();
         if self.reporter.leads().is_none() {
@@ -148,7 +155,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         let is_over = |metrics: &RaftMetrics<MemberTypes<Rt>>| !metrics.state.is_leader();
         let _given_up = OnDrop(|| {
             if !is_over(&self.raft.metrics().borrow_watched()) {
-                // From now on openraft refuses proposals and sends no heartbeats, so the others must elect a leader.
+                // From now on openraft refuses proposals and sends no heartbeats, so the group must elect a new leader.
                 self.handed.store(term, Ordering::Relaxed);
                 self.reporter.step_down();
             }

@@ -1,5 +1,22 @@
-//! A member whose disk may have lost data that others rely on. It takes entries, but neither votes nor starts elections
-//! until it has everything again: otherwise it could elect a leader without acknowledged entries.
+//! Recovery of a member whose disk was lost or damaged.
+//!
+//! Raft assumes that a member never forgets a vote or an acknowledged entry. A member that did could help to elect a
+//! leader which lacks committed entries. Such a member is therefore *recovering*: it accepts entries, but neither votes
+//! nor campaigns.
+//!
+//! Recovery finishes when the member
+//!
+//! - has applied the entry that was the leader's last when the member asked,
+//! - is the target of a leadership transfer and has the leader's whole log,
+//! - is elected, or is the only member, or
+//! - is declared intact by its owner, through `Member::finish_recovery`.
+//!
+//! If there is no leader, the member may vote for a log that is at least as up to date as the longest log of *all*
+//! members, since that one has every surviving committed entry. It asks the members itself, and initializes the group
+//! again if all their logs are empty. With `Transport::is_recovery_managed` its owner finds the longest log instead.
+//!
+//! The recovering flag is stored with the vote. The write that clears it becomes durable after all earlier appends, so
+//! a crash during recovery leaves the member recovering.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -22,7 +39,7 @@ use super::storage::LogStorage;
 use super::types::MemberTypes;
 use super::wire::{Call, Here, Reply, Request, Response};
 
-/// Interval of checks whether everything is back.
+/// Interval between checks whether recovery has finished.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// Sends a request to another member.
@@ -30,24 +47,25 @@ pub(super) type Caller = Box<dyn Fn(ServerId, Bytes) -> BoxFuture<'static, io::R
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whether data may still be missing.
+    /// Whether entries or votes may still be missing.
     is_open: bool,
-    /// Last entry of the leader when it was asked: with that the member has everything.
+    /// The leader's last index when it was asked. Recovery finishes once that entry is applied.
     goal: Option<LogIndex>,
-    /// Longest log of all members, if all have answered and none leads.
+    /// The end of the longest log, if all members have responded and none is the leader. The inner `None` means that
+    /// all logs are empty.
     longest: Option<Option<Position>>,
-    /// The last server that asked for a vote. A member that knows no others learns them from it.
+    /// The last server that requested a vote. A member that knows no membership discovers its peers through it.
     candidate: Option<ServerId>,
 }
 
-/// Recovery of such a member.
+/// The recovery state of a member, and the handles that recovery needs.
 pub(super) struct Doubt<Rt: AsyncRuntime> {
     pub(super) me: ServerId,
     pub(super) raft: Raft<MemberTypes<Rt>, Machine>,
     pub(super) reporter: Arc<Reporter>,
     pub(super) storage: Arc<dyn LogStorage>,
     pub(super) call: Caller,
-    /// The group's servers, where the log does not name them.
+    /// The servers to ask if the log has no membership.
     pub(super) servers: BTreeSet<ServerId>,
     state: Mutex<State>,
 }
@@ -102,7 +120,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         self.state.lock().candidate = candidate;
     }
 
-    /// Notes that the member has everything again.
+    /// Ends recovery, and clears the stored flag.
     pub(super) fn trust(&self) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_open) {
@@ -121,10 +139,10 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         }
     }
 
-    /// Checks whether the member has everything that any member has.
+    /// Runs one round of recovery. Returns whether the member has everything that its peers rely on.
     async fn has_everything(&self, is_managed: bool) -> bool {
         if self.reporter.leads().is_some() {
-            // A leader asked all members before it was elected.
+            // It could be elected only after the logs of all members were compared.
             return true;
         }
         let (leader, applied, members) = {
@@ -162,7 +180,8 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         self.ask_all(&all).await
     }
 
-    /// Asks the last candidate, and every server that an answer names. Returns the end of the longest log if all answer and none leads.
+    /// Queries the last candidate, and transitively every server that a response names. Returns the end of the longest
+    /// log if all respond and none is the leader.
     async fn discover_longest(&self) -> Option<Position> {
         let mut unasked = BTreeSet::from([self.state.lock().candidate?]);
         let (mut asked, mut longest) = (BTreeSet::from([self.me]), self.storage.extent().last);
@@ -170,7 +189,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             asked.insert(server);
             let answer = self.ask(server).await.filter(|answer| !answer.leads)?;
             if answer.last().is_some() && answer.servers.is_empty() {
-                // An earlier version does not name its servers.
+                // Earlier versions do not report their membership.
                 return None;
             }
             longest = longest.max(answer.last());
@@ -179,7 +198,7 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
         longest
     }
 
-    /// Asks all members for the end of their logs. Returns whether there is nobody to ask.
+    /// Asks all members where their logs end, and records the longest. Returns `true` if there is no other member.
     async fn ask_all(&self, all: &BTreeSet<ServerId>) -> bool {
         let others = all.iter().filter(|id| **id != self.me);
         let answers: Vec<Option<Here>> = join_all(others.map(|id| self.ask(*id))).await;
@@ -192,9 +211,9 @@ impl<Rt: AsyncRuntime> Doubt<Rt> {
             };
         }
         self.state.lock().longest = longest;
-        // A lost member may have the only copy, which an empty group would replace if that member ever returns.
+        // A lost member may have the only copy, which an empty group would overwrite if that member ever returned.
         if longest == Some(None) && !answers.iter().flatten().any(|answer| answer.is_lost) {
-            // No server has data of the group: it was never formed, or all is lost.
+            // No server has any entry: the group was never bootstrapped, or all its data is lost.
             let nodes = all
                 .iter()
                 .map(|id| (*id, ()))

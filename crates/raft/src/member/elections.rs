@@ -1,5 +1,20 @@
-//! Decides when a member sends heartbeats and starts elections, from the state of other servers. Time and random
-//! numbers are arguments.
+//! Failure detection, heartbeats and leader election. Time and randomness are arguments.
+//!
+//! openraft's timers are off. Servers exchange one heartbeat for all their groups, which lists the groups that the
+//! sender leads. [`Elections::decide`] turns that [`Liveness`] into the next action of one member, so an idle group
+//! sends nothing.
+//!
+//! - A **follower** considers its leader lost when the leader's server refuses connections or restarts, or when it is
+//!   silent or stops claiming the group for longer than the election timeout.
+//! - **Candidates** start one after another, in an order that depends on the group, which avoids split votes and
+//!   spreads leaders over the servers. They run a pre-vote first, and retry with exponential backoff. A server limits
+//!   how many first attempts it runs at once.
+//! - A **leader** sends heartbeats until its group is idle and fully replicated. Its driver steps down when no quorum
+//!   is reachable, or when the process was paused for so long that it may have been replaced. If the member is still
+//!   the leader afterwards, the driver resumes once a new blank entry is committed.
+//!
+//! This state is volatile and only determines timing. The voting rules that safety depends on are in openraft, `voting`
+//! and `recovery`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,76 +25,77 @@ use super::Status;
 use super::body::ServerId;
 use super::settings::LEASE;
 
-/// Heartbeat interval of leaders.
+/// Heartbeat interval of an active group.
 const BEAT: Duration = Duration::from_millis(250);
-/// Default silence after which a server counts as lost, and a leader whose server does not name the group.
+/// Default and minimum election timeout. Also the heartbeat interval of an idle group that is not fully replicated.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Time without changes after which a group is quiet: all members know its last commit by then.
+/// Time without progress after which a group is idle. All members know the commit index by then.
 const LINGER: Duration = Duration::from_secs(1);
-/// Delay between candidates, so that the first has all votes before the next starts.
+/// Delay between successive candidates, so that one can collect its votes before the next starts.
 const RANK: Duration = Duration::from_millis(150);
-/// Delay after a lost election, plus up to half as much.
+/// Delay before a failed election is retried. Up to 50% of jitter is added.
 const AGAIN: Duration = Duration::from_millis(400);
-/// How often that delay is doubled while a quorum is there and elects nobody, from the third election on.
+/// How often [`RETRY_DELAY`] is doubled, from the third attempt on, while a quorum is reachable but elects nobody.
 const DOUBLINGS_MAX: u32 = 2;
-/// First elections that a server has under way in all its groups. With a thousand at once, answers come after the
-/// candidates have given up. Later candidates of a group get half of this room, so that the first ones go ahead.
+/// Maximum number of concurrent first election attempts over all groups of a server. With a thousand at once, the
+/// responses arrive after the candidates have given up. Lower-ranked candidates get half of this limit, so that the
+/// first candidate of a group goes ahead.
 const CAMPAIGNS_MAX: usize = 64;
 
-/// State of another server.
+/// What this server knows about another server from its heartbeats.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Heard {
-    /// When it was last heard.
+    /// When its last heartbeat arrived.
     pub at: Duration,
-    /// Number of the server's run, which changes with each start.
+    /// Identifies the server's process, and changes with each restart.
     pub incarnation: u64,
     /// Whether it refuses connections.
     pub refuses: bool,
-    /// Whether it says that it leads the group.
+    /// Whether it claims to be the leader of the group.
     pub leads: bool,
 }
 
-/// Next step of a member.
+/// An action that [`Elections`] asks a member to take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
-    /// It sends a heartbeat.
+    /// Send a heartbeat.
     Beat,
-    /// It starts an election; with `pre`, it first asks whether it would win.
+    /// Start an election.
     Elect {
-        /// Asks first.
+        /// Whether to run a pre-vote first.
         pre: bool,
     },
-    /// Its driver steps down, since the others may have another leader.
+    /// Make the driver step down, since the group may have elected another leader.
     StepDown,
-    /// Its driver leads again after a new entry, because the member stayed leader.
+    /// Propose a blank entry, after which the driver leads again. The member itself has remained the leader.
     LeadAgain {
-        /// The term.
+        /// The term in which the member leads.
         term: u64,
     },
 }
 
-/// The leader a member follows.
+/// The leader that a member follows.
 #[derive(Debug, Clone, Copy)]
 struct Followed {
     term: u64,
     leader: ServerId,
     incarnation: u64,
-    /// When its server stopped naming the group.
+    /// When the leader's server stopped claiming the group.
     denied: Option<Duration>,
 }
 
-/// A leader's view of its group. While it does not change, members need no heartbeats.
+/// A leader's view of its group. While it does not change, followers need no heartbeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Seen {
     last: Option<LogIndex>,
     committed: Option<LogIndex>,
     /// Whether all members have all entries.
     is_even: bool,
-    /// Sum over the runs of their servers, since a restarted one must learn the last commit.
+    /// Sum of the servers' incarnations. A restart changes it, since the restarted member must learn the commit index.
     runs: u64,
 }
 
-/// Heartbeats and elections of one member.
+/// Schedules the heartbeats and elections of one member.
 #[derive(Debug)]
 pub struct Elections {
     me: ServerId,
@@ -87,34 +103,35 @@ pub struct Elections {
     followed: Option<Followed>,
     beat: Option<Duration>,
     due: Option<Duration>,
-    /// Time of the last decision.
+    /// When this member was last polled.
     asked: Option<Duration>,
-    /// Last view of the leader.
+    /// The leader's latest view of the group.
     seen: Seen,
-    /// When that view began.
+    /// When `progress` last changed.
     seen_at: Duration,
-    /// Whether it leads a group that needs heartbeats.
+    /// Whether this member leads a group that is not idle.
     beats: bool,
-    /// Term in which its driver stepped down while the member led.
+    /// The term in which the driver stepped down while the member remained the leader.
     stepped_down: Option<u64>,
-    /// Whether its driver was asked to lead again since then.
+    /// Whether a blank entry was proposed since the driver stepped down.
     has_asked: bool,
-    /// When another server began to claim the lead, while this member knows no leader.
+    /// Since when another server claims the leadership, while this member knows no leader.
     claimed: Option<Duration>,
-    /// Elections begun with a quorum in reach since the leader was lost.
+    /// Elections started with a reachable quorum since the leader was lost.
     tries: u32,
     /// The term at the last decision.
     term: u64,
-    /// First elections under way on this server.
+    /// First election attempts in progress on this server.
     campaigns: usize,
-    /// Silence after which a server counts as lost.
+    /// The election timeout: the silence after which a server counts as lost.
     timeout: Duration,
-    /// Time from the last decision for which the leader counts as alive.
+    /// How long after the last decision the leader still counts as alive.
     leader_alive_for: Duration,
 }
 
 impl Elections {
-    /// Creates the elections of member `me`. The number of `group` spreads leaders over servers.
+    /// Creates the election state of member `me`. The id of `group` rotates the order of candidates, which spreads
+    /// leaders over the servers.
     #[must_use]
     pub const fn new(me: ServerId, group: u64) -> Self {
         Self {
@@ -143,27 +160,28 @@ impl Elections {
         }
     }
 
-    /// Sets the silence after which a server counts as lost. Less than the default of a second counts as a second.
+    /// Sets the election timeout: the silence after which a server counts as lost. The default, one second, is also the
+    /// minimum.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.max(SILENCE);
         self
     }
 
-    /// Time from the last decision for which the leader counts as alive, for
+    /// How long after the last decision the leader still counts as alive. Pass it to
     /// [`Member::set_leader_alive_for`](super::Member::set_leader_alive_for).
     #[must_use]
     pub const fn leader_alive_for(&self) -> Duration {
         self.leader_alive_for
     }
 
-    /// Longest pause of this server during which the others cannot have counted it as lost.
+    /// The longest pause of this process during which its peers cannot have replaced it.
     fn pause_max(&self) -> Duration {
         self.timeout.saturating_sub(SILENCE) + LEASE
     }
 
-    /// Whether [`Self::decide`] must run about every 50 ms. Otherwise four times a second suffice while all servers
-    /// continue.
+    /// Whether [`Self::decide`] must run about every 50 ms. Otherwise four times a second is enough, as long as no
+    /// server fails or restarts.
     #[must_use]
     pub fn is_lively(&self) -> bool {
         let is_denied = || self.followed.is_some_and(|followed| followed.denied.is_some());
@@ -176,8 +194,8 @@ impl Elections {
             || is_denied()
     }
 
-    /// Notes that the server runs at `now`, in a round that leaves this member out. Several slow rounds would otherwise
-    /// count as one suspension.
+    /// Records that the process is running at `now`, in a polling round that skips this member. Several slow rounds
+    /// would otherwise look like one long pause.
     pub fn pass(&mut self, now: Duration) {
         if self
             .asked
@@ -187,18 +205,19 @@ impl Elections {
         }
     }
 
-    /// Whether this member's first election is under way.
+    /// Whether this member's first election attempt is in progress.
     #[must_use]
     pub const fn is_campaigning(&self) -> bool {
         self.tries == 1 && self.due.is_some()
     }
 
-    /// Notes how many members of this server [are campaigning](Self::is_campaigning). A first election waits for room.
+    /// Sets how many members on this server [are campaigning](Self::is_campaigning). A first attempt waits while there
+    /// are too many.
     pub const fn set_campaigns(&mut self, campaigns: usize) {
         self.campaigns = campaigns;
     }
 
-    /// Decides the next step at `now`; to be called about every 50 ms. `random` spreads repeated elections.
+    /// Returns the next action at `now`. Call it about every 50 ms. `random` provides the jitter of retries.
     pub fn decide(
         &mut self,
         now: Duration,
@@ -210,7 +229,7 @@ impl Elections {
         let is_new_term = std::mem::replace(&mut self.term, status.term) != status.term;
         self.leader_alive_for = Duration::ZERO;
         if status.serves && !status.leads {
-            // A removed server may not learn that the others continued.
+            // A removed server may never learn that the group continued without it.
             return Some(Act::StepDown);
         }
         if !status.members.is_voter(self.me) {
@@ -219,7 +238,7 @@ impl Elections {
         }
         if status.leads {
             (self.due, self.tries) = (None, 0);
-            // A server that was suspended missed the others' elections.
+            // A paused process may have missed an election.
             let was_stopped = now.saturating_sub(asked) > self.pause_max();
             let is_cut_off = was_stopped || !self.hears_quorum(now, status, servers);
             if !is_cut_off {
@@ -236,7 +255,7 @@ impl Elections {
             return None;
         }
         if is_new_term {
-            // A candidate has won its pre-vote: another election would end this one.
+            // Some candidate has won its pre-vote. Starting another election now would disrupt its campaign.
             let decided = now + AGAIN + RANK * self.rank(status);
             self.due = self.due.map(|due| due.max(decided));
         }
@@ -248,7 +267,7 @@ impl Elections {
     fn campaign(&mut self, now: Duration, status: &Status, has_quorum: bool, random: u64) -> Option<Act> {
         let rank = self.rank(status);
         let pre = status.members.all().len() > 1;
-        // Other elections cost no answers: they take no room, and are repeated soon.
+        // An election that nobody can answer causes no load, so it is exempt from the limit and from the backoff.
         let is_answered = pre && has_quorum;
         if !is_answered {
             self.tries = 0;
@@ -268,21 +287,22 @@ impl Elections {
             return None;
         }
         self.tries = self.tries.saturating_add(u32::from(is_answered));
-        // The first two may fail on the lease of the lost leader.
+        // No backoff for the first two attempts, which may fail only because the old leader's lease has not expired.
         let again = AGAIN * 2_u32.pow(self.tries.saturating_sub(2).min(DOUBLINGS_MAX));
         let spread = u64::try_from(again.as_millis()).unwrap_or(2) / 2;
         self.due = Some(now + again + Duration::from_millis(random % spread));
         Some(Act::Elect { pre })
     }
 
-    /// Next step of a leader; none in a quiet group.
+    /// Returns the next action of a leader. An idle, fully replicated group needs none.
     fn lead(&mut self, now: Duration, status: &Status, is_cut_off: bool, runs: u64) -> Option<Act> {
         if status.serves && is_cut_off {
             (self.stepped_down, self.has_asked) = (Some(status.term), false);
             return Some(Act::StepDown);
         }
         let since = self.beat.map_or(Duration::MAX, |last| now.saturating_sub(last));
-        // A driver also steps down when its server loses its vote, which it may get back in the same term.
+        // A driver also steps down when its server stops being a voter, and the server may become one again in the same
+        // term.
         let is_idle = status.last == status.committed
             && self.seen.committed == status.last
             && now >= self.seen_at + AGAIN;
@@ -294,7 +314,8 @@ impl Elections {
                 return None;
             }
             self.beat = Some(now);
-            // The entry may be under way. On a busy server with many groups, one more each time would only delay them all.
+            // The blank entry may still be in flight. On a busy server with many groups, adding one per retry would
+            // only delay them all.
             let is_under_way = self.has_asked && status.last > status.committed;
             self.has_asked = true;
             let again = Act::LeadAgain { term: status.term };
@@ -323,7 +344,7 @@ impl Elections {
         })
     }
 
-    /// Whether the servers of a quorum are reachable.
+    /// Whether a quorum of the voters is reachable.
     fn hears_quorum(&self, now: Duration, status: &Status, servers: &BTreeMap<ServerId, Heard>) -> bool {
         status.members.has_quorum(|id| {
             let heard = servers.get(&id);
@@ -334,7 +355,7 @@ impl Elections {
     /// Whether the leader is lost, or there is none.
     fn is_lost(&mut self, now: Duration, status: &Status, servers: &BTreeMap<ServerId, Heard>) -> bool {
         let Some(leader) = status.leader.filter(|leader| *leader != self.me) else {
-            // A leader sends entries to a new member as soon as it notices it.
+            // If another server claims the leadership, wait: a leader contacts a new member as soon as it notices it.
             let is_there = |h: &Heard| h.leads && !h.refuses && now.saturating_sub(h.at) <= self.timeout;
             let claimed = servers.values().any(is_there);
             self.claimed = claimed.then(|| self.claimed.unwrap_or(now));
@@ -352,7 +373,7 @@ impl Elections {
             denied: None,
         });
         if followed.incarnation == 0 {
-            // The member knew its leader before it heard the leader's server.
+            // The member learned of its leader before the first heartbeat of the leader's server arrived.
             followed.incarnation = heard.incarnation;
         }
         followed.denied = if heard.leads {
@@ -367,13 +388,13 @@ impl Elections {
         let silence = now.saturating_sub(heard.at);
         let has_ended = heard.refuses || followed.incarnation != heard.incarnation;
         if heard.leads && !has_ended {
-            // Ends early, since another member may have missed the last heartbeat and campaigns that much sooner.
+            // Expire one heartbeat early: a peer that missed the last heartbeat campaigns that much sooner.
             self.leader_alive_for = self.timeout.saturating_sub(silence + BEAT);
         }
         has_ended || denied || silence > self.timeout
     }
 
-    /// Position among the voters that may replace the lost leader.
+    /// This member's position in the order of candidates to replace the lost leader.
     fn rank(&self, status: &Status) -> u32 {
         let voters = status.members.voters.iter().flatten().copied();
         let mut others: Vec<ServerId> = voters.filter(|id| Some(*id) != status.leader).collect();

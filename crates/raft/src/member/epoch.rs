@@ -1,9 +1,19 @@
-//! Promotion of the longest surviving copy of a group that has lost its quorum for good.
+//! Epochs: forced reconfiguration of a group that has permanently lost its quorum.
 //!
-//! The promoted member appends an entry that makes it the only voter. Lost members may have committed entries that it lacks, so
-//! their logs must never meet its own: the entry begins a new *epoch*, the upper half of the term. A member refuses calls from an
-//! earlier epoch without revealing its term. One that a leader of a later epoch calls is superseded, and its owner replaces it by
-//! an empty one. The entry alone decides a promotion, so a crash leaves it either done or not begun.
+//! The member with the longest surviving log is *promoted*: while stopped, it appends a membership entry that makes it
+//! the only voter. The lost members may have committed entries that it lacks, so their logs must never be merged with
+//! its log. The entry therefore starts a new *epoch*, which is stored in the upper 32 bits of the term.
+//!
+//! Invariant: a member takes part only in its own epoch.
+//!
+//! - It rejects calls from an earlier epoch with an error, which does not reveal its term to the caller.
+//! - It joins a later epoch only if its log is empty, or its owner has [confirmed](Member::accept_epoch) that the
+//!   promoted log was at least as long.
+//! - Otherwise a call from the leader of a later epoch marks it as *superseded*, and its owner replaces it with an
+//!   empty member.
+//!
+//! The one entry decides the promotion, so a crash leaves it either complete or not started. The vote is raised to the
+//! new epoch when the member next starts.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -15,7 +25,7 @@ use tokio::sync::oneshot;
 use super::wire::Call;
 use super::{Body, LogStorage, Member, Members, Position, Record, ServerId, Vote};
 
-/// The epoch of a term; 0 until the group's first promotion.
+/// Returns the epoch of `term`, which is 0 until the group's first promotion.
 #[must_use]
 pub const fn epoch_of(term: u64) -> u64 {
     term >> u32::BITS
@@ -64,21 +74,21 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         epoch == own || (epoch > own && is_prefix())
     }
 
-    /// Declares that `epoch` began from a log at least as long as this one.
+    /// Declares that `epoch` started from a log at least as long as this member's, so that the member may join it.
     pub fn accept_epoch(&self, epoch: u64) {
         self.fence.accepted.store(epoch, Ordering::Relaxed);
     }
 
-    /// Whether the group has continued from another copy, which may lack entries of this one.
+    /// Whether the group has continued from another replica, which may lack entries that this one has.
     #[must_use]
     pub fn is_superseded(&self) -> bool {
         self.fence.is_superseded.load(Ordering::Relaxed)
     }
 
-    /// Makes this stopped member, whose log ends with `last`, the only voter from its next start on.
+    /// Makes this member the only voter from its next start on. It must be stopped, and its log must end with `last`.
     ///
     /// # Errors
-    /// When the log ends elsewhere, or cannot be written.
+    /// When the log ends elsewhere, `epoch` is not later than the member's, or the log cannot be written.
     pub async fn promote(&self, last: Position, epoch: u64) -> io::Result<()> {
         if self.last() != Some(last) || epoch <= self.epoch() {
             return Err(io::Error::other("the log has changed"));

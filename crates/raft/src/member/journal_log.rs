@@ -1,5 +1,5 @@
-//! A member's log in the store's journal, which keeps entries and votes in order. Converts between the types of raft
-//! and the store.
+//! A member's log in the store's journal, which makes entries and votes durable in order. Converts between the types of
+//! this crate and those of the store.
 
 use std::io;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use super::mark::Mark;
 use super::storage::{Done, Extent, LogStorage, Record};
 use super::wire;
 
-/// The last stored vote.
+/// The last stored vote, and the recovering flag that is stored with it.
 #[derive(Debug, Default)]
 struct Kept {
     vote: Option<Vote>,
@@ -25,9 +25,9 @@ struct Kept {
 #[derive(Debug)]
 pub struct JournalLog {
     log: MemberLog,
-    /// Locked while a vote is written, so that the last one counts.
+    /// Locked while a vote is queued, so that the journal gets updates in the same order.
     kept: Mutex<Kept>,
-    /// Size of the entries that wait for the disk, bytes.
+    /// Size of the entries that are not synced yet, in bytes.
     unsynced: Arc<AtomicUsize>,
 }
 
@@ -72,16 +72,17 @@ fn from_store(record: LogRecord) -> io::Result<Record> {
 }
 
 impl JournalLog {
-    /// Opens the member's log. A damaged one is restarted: the member gives no votes until it has the lost data from
-    /// the others.
+    /// Opens the member's log. A damaged log is reset, and the member does not vote until it has recovered the lost
+    /// entries from its peers.
     ///
     /// # Errors
-    /// When the vote in it cannot be read.
+    /// When the stored vote cannot be read.
     pub fn open(log: MemberLog) -> io::Result<Arc<Self>> {
         Self::open_as(log, false)
     }
 
-    /// The same for a group without other members if `is_alone`: then the readable part of a damaged log is kept.
+    /// Like [`Self::open`], but if `is_sole` says that the group has no other member, the readable part of a damaged
+    /// log is kept.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -103,19 +104,20 @@ impl JournalLog {
             unsynced: Arc::default(),
         });
         if is_emptied {
-            // The member has to form its group again, which one with a vote cannot.
+            // The member must bootstrap its group again, which is not possible while it has a vote.
             opened.keep(|kept| kept.vote = None, Box::new(|_| ()));
         }
         Ok(opened)
     }
 
-    /// Marks the log as incomplete, because something beside it shows that entries are lost.
+    /// Marks the member as recovering, because evidence outside the log shows that entries may be lost.
     pub fn doubt(&self) {
         self.keep(|kept| kept.doubts = true, Box::new(|_| ()));
     }
 
-    /// Detects lost entries in an undamaged log. `mark` is the driver's applied position, and `is_known` says whether
-    /// the server had a member of the group before. Returns `true` if the journal is lost and the state is not.
+    /// Starts recovery if an undamaged log has evidently lost data. `applied_state` comes from the driver's checkpoint,
+    /// and `was_member` says whether this server had a member of the group before. Returns `true` if the journal is
+    /// lost but the checkpoint survived.
     pub fn recall(&self, mark: &Mark, is_known: bool) -> bool {
         let extent = self.extent();
         // A member that has applied entries must have voted.
@@ -133,13 +135,14 @@ impl JournalLog {
         self.log.keep_vote(bytes.into(), completion(done));
     }
 
-    /// Size of the entries that wait for this server's disk, bytes. A quorum of others commits a leader's entries without it.
+    /// Size of the entries that this server has not synced yet, in bytes. A quorum of followers can commit a leader's
+    /// entries before the leader's own sync.
     #[must_use]
     pub fn unsynced_bytes(&self) -> usize {
         self.unsynced.load(Ordering::Relaxed)
     }
 
-    /// The log in the store, for checkpoints of groups without messages and the journal's state.
+    /// The underlying log, which reports the journal's state and stores the checkpoints of groups without messages.
     #[must_use]
     pub const fn log(&self) -> &MemberLog {
         &self.log

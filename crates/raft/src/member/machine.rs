@@ -1,4 +1,5 @@
-//! Passes committed entries from openraft to the driver, on one path for its own proposals and all others.
+//! openraft's state machine. It only forwards committed entries to the driver, both local proposals and entries from
+//! other members.
 
 use std::io;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::mark::Mark;
 use super::reporter::Reporter;
 use super::types::{MemberTypes, RaftLogId, RaftMembership, RaftSnapshot, RaftSnapshotMeta};
 
-/// The state machine for openraft.
+/// Holds no application state. Its snapshots are only the log position and membership of the driver's last checkpoint.
 #[derive(Debug, Clone)]
 pub(super) struct Machine {
     reporter: Arc<Reporter>,
@@ -80,7 +81,7 @@ impl<Rt: AsyncRuntime> RaftStateMachine<MemberTypes<Rt>> for Machine {
     }
 
     async fn install_snapshot(&mut self, _meta: &RaftSnapshotMeta, _snapshot: ()) -> Result<(), io::Error> {
-        // Snapshots are installed while the core is stopped.
+        // The driver installs snapshots itself, while the member is stopped.
         Err(io::ErrorKind::Unsupported.into())
     }
 

@@ -1,4 +1,4 @@
-//! The applied position of a driver, stored at the end of its checkpoints.
+//! The last applied entry and the membership at that entry, stored as a trailer of each checkpoint.
 
 use std::io;
 
@@ -9,22 +9,23 @@ use super::body::{Members, Position, ServerId};
 use super::journal_log::position;
 use super::wire;
 
-/// Last bytes of a checkpoint with a mark.
+/// The last bytes of a checkpoint that has this trailer.
 const MAGIC: [u8; 8] = *b"NJMARK01";
 
-/// Applied position of a driver. Its checkpoints have it, and a member starts from it.
+/// How far a driver has applied the log. It is stored in checkpoints, and a member starts from it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Mark {
-    /// The last entry applied.
+    /// The last applied entry.
     pub at: Option<Position>,
-    /// Servers of the group at that entry.
+    /// The membership as of that entry.
     pub members: Members,
-    /// The entry that named them.
+    /// The entry that set the membership.
     pub members_at: Option<Position>,
 }
 
 impl Mark {
-    /// The mark of a stream that was not replicated, and becomes a group of `me` alone. Its checkpoint has none.
+    /// The applied state of an unreplicated stream that becomes a group with `me` as its only voter. The checkpoint of
+    /// such a stream has no trailer.
     #[must_use]
     pub fn alone(me: ServerId, log: &MemberLog) -> Self {
         let at = log.purged().map(position);
@@ -35,7 +36,7 @@ impl Mark {
         }
     }
 
-    /// Appends the mark to `state`, the driver's state in a checkpoint.
+    /// Appends this value as a trailer to `state`, the driver's part of a checkpoint.
     pub fn encode(&self, state: &mut Vec<u8>) {
         let mark = wire::encode_mark(self);
         let len = u32::try_from(mark.len()).unwrap_or(u32::MAX);
@@ -44,10 +45,11 @@ impl Mark {
         state.extend_from_slice(&MAGIC);
     }
 
-    /// Splits a checkpoint into the driver's state and the mark. A state without a mark is from before replication.
+    /// Splits a checkpoint into the driver's state and the trailer. A checkpoint of an unreplicated stream has no
+    /// trailer.
     ///
     /// # Errors
-    /// When there is a mark that cannot be read.
+    /// When the trailer is corrupt.
     pub fn decode(state: &Bytes) -> io::Result<(Bytes, Option<Self>)> {
         let Some(rest) = state.strip_suffix(&MAGIC) else {
             return Ok((state.clone(), None));

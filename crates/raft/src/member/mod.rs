@@ -1,12 +1,18 @@
-//! A member of a replicated group. Its driver, for example a stream's task, proposes entries, and gets each committed
+//! A member of a raft group. Its *driver*, for example a stream's task, proposes entries, and receives each committed
 //! entry once, in log order.
 //!
 //! ```text
 //!   propose ─▶ leader's log ─▶ quorum ─▶ committed ─▶ inbox ─▶ driver applies ─▶ applied
 //! ```
 //!
-//! A driver leads from its own blank entry until [`Event::Deposed`]. Nothing here reads a clock or a socket: runtime,
-//! log and transport are arguments.
+//! openraft replicates the log and counts votes. This module adds leases, election timing, recovery after a lost disk
+//! and forced reconfiguration. The driver makes checkpoints and installs snapshots.
+//!
+//! A driver acts as the leader from its member's own blank entry until [`Event::Deposed`], so it has applied every
+//! entry of earlier terms by then. After a restart the member is a follower, and delivers all committed entries after
+//! [`Start::mark`] again.
+//!
+//! Nothing here reads a system clock or a socket: the runtime, the log and the transport are arguments.
 
 mod appends;
 mod body;
@@ -72,17 +78,17 @@ use types::MemberTypes;
 use voter::{SharedVoting, Voter};
 use wire::{Call, Here, Reply, Response};
 
-/// Longest time until openraft knows of a checkpoint.
+/// How long a purge waits for openraft to register a checkpoint as its snapshot.
 const KNOWN: Duration = Duration::from_secs(10);
 
 /// Identity and starting point of a member.
 #[derive(Debug, Clone, Default)]
 pub struct Start {
-    /// Its number in the group.
+    /// This server's id.
     pub me: ServerId,
-    /// Applied position of its driver, which gets later entries again.
+    /// The driver's applied state. Committed entries after it are delivered again.
     pub mark: Mark,
-    /// Servers of the group if the log does not name them: a member that lost its log asks them.
+    /// The servers that a recovering member asks if its log has no membership.
     pub servers: BTreeSet<ServerId>,
 }
 
@@ -94,19 +100,19 @@ pub struct Member<Rt: AsyncRuntime = TokioRuntime> {
     reporter: Arc<Reporter>,
     proposer: Arc<Proposer<Rt>>,
     is_changing: AtomicBool,
-    /// Last entry that all members have: leaders find it out and tell the others.
+    /// The last index that all members have. The leader computes it and sends it to the followers.
     everywhere: Arc<AtomicU64>,
     thrift: Arc<Thrift>,
     lacks: Mutex<Option<Lack>>,
-    /// Term of a leadership transfer that the other member did not accept.
+    /// The term of a leadership transfer that its target did not complete.
     handed: AtomicU64,
     doubt: Arc<Doubt<Rt>>,
     voter: Arc<Voter<Rt>>,
-    /// Whether a leader has sent anything since this member started.
+    /// Whether the last append or heartbeat since the start was handled. `false` before the first one.
     has_heard: AtomicBool,
-    /// Last entry that a leader has called committed since then.
+    /// The highest commit index received from a leader since the start.
     leader_commit: AtomicU64,
-    /// Entry that it must apply to have caught up; `u64::MAX` until a leader has named it.
+    /// The index to apply in order to have caught up, or `u64::MAX` until a leader has sent its commit index.
     catch_up_to: AtomicU64,
     has_restarted: bool,
     fence: epoch::Fence,
@@ -120,8 +126,8 @@ impl<Rt: AsyncRuntime> fmt::Debug for Member<Rt> {
     }
 }
 
-/// Restarts the log after the applied position, unless it has just that entry. A checkpoint may be durable before the
-/// log is, and applied entries are committed, so a log that ends earlier or differs there is useless.
+/// Resets the log to continue after `applied`, unless it contains exactly that entry. A checkpoint may become durable
+/// before the log does. Applied entries are committed, so a log that ends earlier or differs there is useless.
 fn align(storage: &dyn LogStorage, applied: Option<Position>) -> io::Result<()> {
     let Some(applied) = applied.filter(|_| !seeded::has("log-unaligned")) else {
         return Ok(());
@@ -137,10 +143,10 @@ fn align(storage: &dyn LogStorage, applied: Option<Position>) -> io::Result<()> 
 }
 
 impl<Rt: AsyncRuntime> Member<Rt> {
-    /// Starts a member as a follower, until it is asked to [elect](Self::elect) itself.
+    /// Starts a member as a follower. It campaigns only when [`Self::act`] tells it to.
     ///
     /// # Errors
-    /// When the log cannot be read.
+    /// When the log has failed or cannot be read.
     pub async fn start<T: Transport>(
         start: Start,
         storage: Arc<dyn LogStorage>,
@@ -148,7 +154,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         inbox: Inbox,
     ) -> io::Result<Self> {
         let Start { me, mark, servers } = start;
-        // The member would treat unsynced entries as durable, and others would rely on them.
+        // After a failed sync the member would treat unsynced entries as durable, and its peers would rely on them.
         if let Some(why) = storage.failure() {
             return Err(io::Error::other(why));
         }
@@ -218,19 +224,19 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         })
     }
 
-    /// Forms a new group of `voters`, none of which may have a log. One of them does this, and is then asked to elect
-    /// itself.
+    /// Bootstraps a new group of `voters`, none of which may have a log. Exactly one of them calls this, and then
+    /// campaigns.
     ///
     /// # Errors
-    /// When this member has a log or a vote.
+    /// When this member already has a log or a vote.
     pub async fn form(&self, voters: &Members) -> io::Result<()> {
         let nodes: BTreeMap<ServerId, ()> = voters.all().into_iter().map(|id| (id, ())).collect();
         let formed = self.raft.initialize(nodes).await;
         formed.map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Proposes an entry as the leader of `term`. Never waits. The driver gets the outcome under `flight`: committed or
-    /// refused.
+    /// Proposes an entry as the leader of `term`, without blocking. The driver receives the outcome, committed or
+    /// refused, as an event with `proposal_id`.
     pub fn propose(&self, term: u64, body: EntryBody, flight: Flight) {
         self.proposer.propose(Proposal {
             term,
@@ -239,50 +245,50 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         });
     }
 
-    /// Sets whether followers that a quorum does not need may get batches of messages a few milliseconds late, several
-    /// at once. That suits groups whose followers serve no reads; at the start they may not.
+    /// Enables lazy replication: followers that the quorum does not need receive batches of messages a few milliseconds
+    /// late, several at once. That suits groups whose followers serve no reads. Off by default.
     pub fn let_followers_lag(&self, may_lag: bool) {
         self.thrift.set(may_lag);
     }
 
-    /// Whether this member leads in `term`, and a quorum has said so too recently to have elected another. The driver's
-    /// state then has every acknowledged entry.
+    /// Whether this member holds the leader lease in `term`: a quorum has acknowledged it too recently to have elected
+    /// another leader. The driver's state then includes every acknowledged write.
     #[must_use]
     pub fn has_lease(&self, term: u64) -> bool {
         self.had_lease(term, Duration::ZERO)
     }
 
-    /// Whether this member leads in `term`, and no other can have been elected until `ago`. A read that arrived then may
-    /// be answered. Over slow links a lease has always ended by the time that its answers arrive.
+    /// Whether this member leads in `term`, and held the lease `ago`. A read that arrived at that time may be answered.
+    /// This matters on slow links, where a lease expires before the responses that grant it arrive.
     #[must_use]
     pub fn had_lease(&self, term: u64, ago: Duration) -> bool {
         self.proposer.had_lease(term, ago) && self.handed.load(Ordering::Relaxed) != term
     }
 
-    /// Asks a quorum to renew [the lease](Self::has_lease), and waits for that for about half a second at most.
+    /// Asks a quorum to renew [the lease](Self::has_lease), and waits up to about half a second for it.
     pub async fn renew_lease(&self) {
         self.proposer.renew_read_lease().await;
     }
 
-    /// Notes that the driver has applied all entries up to `at`.
+    /// Records that the driver has applied all entries up to `at`.
     pub fn applied(&self, at: LogIndex) {
         self.reporter.applied(at);
     }
 
-    /// Applied position of the driver, for its next checkpoint.
+    /// The driver's applied state, for its next checkpoint.
     #[must_use]
     pub fn mark(&self) -> Mark {
         self.reporter.mark()
     }
 
-    /// Notes a checkpoint of the driver at `mark`: earlier entries that all members have are purged.
+    /// Records a durable checkpoint at `applied_state`, and purges the entries up to there that all members have.
     pub fn checkpointed(&self, mark: Mark) {
         self.look_everywhere();
         self.purge(mark, Some(Arc::clone(&self.everywhere)));
     }
 
-    /// Purges all entries before `mark`, even if a member lacks them, so that an absent member does not make all logs
-    /// grow.
+    /// Purges all entries up to the durable checkpoint at `applied_state`, even if a member lacks them, so that an
+    /// absent member cannot make the log grow without limit.
     pub fn let_go(&self, mark: Mark) {
         self.purge(mark, None);
     }
@@ -294,7 +300,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             return;
         }
         let raft = self.raft.clone();
-        // Nothing is purged before openraft knows of the checkpoint.
+        // openraft purges only up to its last snapshot, so it must register the checkpoint first.
         drop(Rt::spawn(async move {
             let _asked = raft.trigger().snapshot().await;
             let is_known = |metrics: &RaftMetrics<MemberTypes<Rt>>| {
@@ -308,12 +314,12 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }));
     }
 
-    /// On the leader, finds the last entry that all members have.
+    /// On the leader, computes the last index that all members have.
     fn look_everywhere(&self) {
         let status = self.status();
         if status.leads {
             let members = status.members.all();
-            // This member's own disk may lack entries that a quorum has.
+            // Count the leader too: its own disk may lack entries that a quorum has.
             let seen = members
                 .iter()
                 .filter(|id| **id != self.me || status.matched.contains_key(id));
@@ -325,7 +331,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
     }
 
-    /// Carries out a decision of [`Elections`].
+    /// Performs an action that [`Elections`] has returned.
     pub fn act(&self, act: Act) {
         match act {
             Act::Beat => {
@@ -343,8 +349,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
     }
 
-    /// Refuses pre-votes for the time that [`Elections::leader_alive_for`] returns, so that a member which alone has lost
-    /// the leader cannot depose it.
+    /// Rejects pre-votes for the time that [`Elections::leader_alive_for`] returns, so that a single member that has
+    /// lost contact with the leader cannot depose it.
     pub fn set_leader_alive_for(&self, time: Duration) {
         let voting = &self.voter.voting;
         voting
@@ -352,7 +358,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             .set_leader_alive_until(voting.now().saturating_add(time));
     }
 
-    /// Time to add to a wait for a commit: twice what the other members recently took to store entries, at most 10 s.
+    /// Time to add to a commit timeout: twice what peers recently took to store entries, and at most 10 s.
     #[must_use]
     pub fn answer_delay(&self) -> Duration {
         self.voter.voting.lock().answer_delay()
@@ -364,8 +370,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.has_restarted
     }
 
-    /// Whether the driver has led, or has applied what was committed when this member first heard of a leader. Later
-    /// entries do not count, or a busy group would never catch up.
+    /// Whether the driver has been the leader, or has applied what was committed when a leader first contacted this
+    /// member. Later entries do not count, or a member of a busy group would never catch up.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         if self.reporter.leads().is_some() {
@@ -374,21 +380,21 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.reporter.last_applied().0 >= self.catch_up_to.load(Ordering::Relaxed)
     }
 
-    /// Whether this member may not know the end or the commit of the log. The leader of a quiet group is silent, and
-    /// its last message may be older than this member.
+    /// Whether this follower may have missed the last entry or the commit index. The leader of an idle group sends
+    /// nothing, and its last message may predate this member's start.
     #[must_use]
     pub fn may_lack_news(&self, status: &Status) -> bool {
         let is_led = status.leader.is_some_and(|leader| leader != self.me);
         is_led && (!self.has_heard.load(Ordering::Relaxed) || status.last > status.committed)
     }
 
-    /// Last entry that a leader has called committed since this member started. This member may not have it yet.
+    /// The highest commit index received from a leader since the start. This member may not have that entry yet.
     #[must_use]
     pub fn leader_commit(&self) -> Option<LogIndex> {
         Some(LogIndex(self.leader_commit.load(Ordering::Relaxed))).filter(|at| at.0 > 0)
     }
 
-    /// Asks the leader for a heartbeat, which has both.
+    /// Asks the leader for a heartbeat, to learn its last entry and its commit index.
     pub fn ask_leader(&self) {
         let leader = self.raft.metrics().borrow_watched().current_leader;
         if let Some(leader) = leader.filter(|leader| *leader != self.me) {
@@ -399,18 +405,18 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
     }
 
-    /// Answers a request another member sent through its [`Transport`].
+    /// Handles a request that another member sent through its [`Transport`], and returns the response.
     ///
     /// # Errors
-    /// When the request cannot be read, or this member has ended.
+    /// When the request is malformed or from another epoch, or this member has stopped.
     pub async fn answer(&self, request: Bytes) -> io::Result<Bytes> {
         self.handle(Call::from_request(request)?).await
     }
 
-    /// The same for a transport that has authenticated its `caller`.
+    /// Like [`Self::answer`], for a transport that has authenticated its `caller`.
     ///
     /// # Errors
-    /// As [`Self::answer`], and when the request is made in the name of another server.
+    /// As [`Self::answer`], and when the request names another server as its sender.
     pub async fn answer_from(&self, caller: ServerId, request: Bytes) -> io::Result<Bytes> {
         let call = Call::from_request(request)?;
         if call.sender().is_some_and(|(sender, _)| sender != caller) {
@@ -428,7 +434,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             Call::Append(append) => {
                 self.everywhere.store(append.everywhere, Ordering::Relaxed);
                 if !append.is_empty() {
-                    // The leader has the next entries after all.
+                    // The leader still has the next entries, so no snapshot is needed.
                     *self.lacks.lock() = None;
                 }
                 let committed = append.committed;
@@ -449,7 +455,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             }
             Call::Where(_) => {
                 if self.reporter.leads().is_some() {
-                    // The other member may have missed the last entry or its commit.
+                    // The caller may have missed the last entry or its commit.
                     self.act(Act::Beat);
                 }
                 let last = self.doubt.storage.extent().last;
@@ -461,7 +467,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
             Call::Ask(ask) => self.voter.vote(ask.into_raft()?).await?,
             Call::Hand(hand) => {
                 let request = hand.into_raft::<Rt>()?;
-                // A new replica is asked to lead as soon as it has the leader's whole log, which is all that it has to recover.
+                // A new replica may be asked to lead as soon as it has the leader's whole log. That also completes its
+                // recovery.
                 if *request.to_node_id() == self.me
                     && self.last().is_some()
                     && request.last_log_id().copied().map(Position::of) == self.last()
@@ -486,7 +493,8 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         Ok(Response { reply: Some(reply) }.encode_to_vec().into())
     }
 
-    /// Handles the leader's message that it has a checkpoint at `at` and no earlier entries.
+    /// Handles the leader's notice that it has purged the entries which this member needs, and has a checkpoint at
+    /// `at`.
     fn is_told_to_lack(&self, vote: Vote, at: LogIndex) -> Reply {
         if let Some(own) = self.reporter.vote().filter(|own| own.term > vote.term) {
             return Reply::higher(own);
@@ -497,12 +505,14 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         Reply::Has(has)
     }
 
-    /// Marks the log as complete: there was no group yet from which it could have lost entries.
+    /// Ends recovery, so that the member votes again. For an owner that knows that nothing was lost, for example
+    /// because the group did not exist yet.
     pub fn trust(&self) {
         self.doubt.trust();
     }
 
-    /// Lets a recovering member vote for candidates whose log reaches `longest`, the end of the longest copy; `None` revokes that.
+    /// Lets a recovering member vote for candidates whose log reaches `longest`, the end of the longest log of any
+    /// replica. `None` revokes the permission.
     #[doc(hidden)]
     pub fn permit_votes(&self, longest: Option<Position>) {
         self.doubt.set_longest(longest);
@@ -515,26 +525,26 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         self.doubt.storage.extent().last
     }
 
-    /// The commit index that this member first heard from a leader.
+    /// The first commit index that this member received from a leader.
     #[doc(hidden)]
     #[must_use]
     pub fn first_commit(&self) -> Option<u64> {
         Some(self.catch_up_to.load(Ordering::Relaxed)).filter(|at| (1..u64::MAX).contains(at))
     }
 
-    /// [`Status::lacks`] alone, for looks at many groups.
+    /// Returns [`Status::lacks`] without building a whole status, which is cheaper when polling many groups.
     #[must_use]
     pub fn lacks(&self) -> Option<Lack> {
         *self.lacks.lock()
     }
 
-    /// [`Status::doubts`] alone.
+    /// Returns [`Status::doubts`] without building a whole status.
     #[must_use]
     pub fn doubts(&self) -> bool {
         self.doubt.is_open()
     }
 
-    /// Whether [`Status::failure`] says anything.
+    /// Whether [`Status::failure`] is set.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.raft.metrics().borrow_watched().running_state.is_err()
@@ -570,7 +580,7 @@ impl<Rt: AsyncRuntime> Member<Rt> {
         }
     }
 
-    /// Ends this member; its log stays. No events follow.
+    /// Stops this member. Its log remains on disk, and no more events are delivered.
     pub async fn stop(&self) {
         self.reporter.stop();
         // Spawned so that it cannot be cancelled: after a cancelled `shutdown`, later openraft calls panic.

@@ -1,4 +1,4 @@
-//! Sends requests to other members, as bytes. Knows no sockets.
+//! Adapts a byte-oriented [`Transport`] to openraft's network traits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,33 +30,35 @@ use super::wire::{Append, Ask, Call, Hand, Lacks, Reply, Request, Response};
 
 /// Carries requests of one group to its other members.
 pub trait Transport: Clone + Send + Sync + 'static {
-    /// Has `to` answer `request` with [`Member::answer`](super::Member::answer). Must end with an error if there is no
-    /// answer for a while, since openraft waits for it. Requests of one way should arrive in the order in which they are
-    /// first polled: entries are sent again if they do not.
+    /// Delivers `request` to [`Member::answer`](super::Member::answer) on server `to`, and returns the response.
+    ///
+    /// The call must fail after a timeout, since openraft waits for it. Requests on one channel should arrive in the
+    /// order in which their futures are first polled. Otherwise entries have to be sent again.
     fn call(&self, to: ServerId, request: Bytes, way: Way) -> impl Future<Output = io::Result<Bytes>> + Send;
 
-    /// Whether the member's owner finds the other copies after a loss of data, and reports them through
-    /// [`Member::permit_votes`](super::Member::permit_votes). Otherwise the member asks the servers that it knows of.
+    /// Whether the member's owner finds the longest log after a data loss, and reports it through
+    /// [`Member::permit_votes`](super::Member::permit_votes). Otherwise the member asks the servers that it knows.
     #[doc(hidden)]
     fn is_recovery_managed(&self) -> bool {
         false
     }
 }
 
-/// Way that a request takes to a member.
+/// The channel on which a request travels to a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Way {
-    /// For requests that are all small: votes, heartbeats, entries of a few messages. They never stand behind bulk.
+    /// The control channel, for small requests only: votes, heartbeats and entries with a few messages. They never
+    /// queue behind bulk data.
     Quick,
-    /// For requests of any size.
+    /// The channel for requests of any size.
     Bulk,
 }
 
-/// Requests up to this size stand behind none that are larger.
+/// Maximum size of a request on the control channel.
 const QUICK_BYTES_MAX: usize = 4096;
 
 impl Way {
-    /// The way for a request of `bytes`.
+    /// Returns the channel for a request of size `bytes`.
     #[must_use]
     pub const fn of(bytes: usize) -> Self {
         if bytes <= QUICK_BYTES_MAX {
@@ -70,16 +72,16 @@ impl Way {
 type AppendStream<'s, Rt> =
     BoxStream<'s, Result<StreamAppendResult<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>>>;
 
-/// Makes connections for openraft.
+/// Creates connections for openraft.
 #[derive(Clone)]
 pub(super) struct Network<T> {
     pub(super) transport: T,
-    /// Last entry that all members have, sent to followers.
+    /// The last index that all members have, which is sent to followers.
     pub(super) everywhere: Arc<AtomicU64>,
     /// Index of the last purged log entry; 0 until this member first purges.
     pub(super) purged: Arc<AtomicU64>,
     pub(super) thrift: Arc<Thrift>,
-    /// Knows the last committed entry, which followers get too.
+    /// Provides the commit index, which is sent to followers too.
     pub(super) reporter: Arc<Reporter>,
     pub(super) voting: Arc<SharedVoting>,
     /// Number of conflicts that each member has reported, on any of its connections.
@@ -135,7 +137,7 @@ impl<T: Transport> Connection<T> {
             .ok_or_else(|| io::Error::other("an answer without content"))
     }
 
-    /// Whether the member may wait for the entries up to `last`, see [`Thrift::may_wait`].
+    /// Whether the entries up to `last` may be delayed for this follower. See [`LazyReplication::may_delay`].
     pub(super) fn may_wait(&self, last: RaftLogId, is_prompt: bool) -> bool {
         self.reporter.with_members(|leader, members| {
             self.thrift.may_wait(&Turn {
@@ -153,12 +155,12 @@ impl<T: Transport> Connection<T> {
         prev.map_or(0, |prev| Position::of(prev).index.0) < self.purged.load(Ordering::Acquire)
     }
 
-    /// Notes how long the member took to store entries.
+    /// Records how long the follower took to store entries.
     pub(super) fn record_answer_time(&self, time: Duration) {
         self.voting.lock().record_answer_time(time);
     }
 
-    /// A request of openraft as it is sent.
+    /// Encodes an append request for the wire.
     pub(super) fn encode<Rt: AsyncRuntime>(&self, request: &AppendEntriesRequest<MemberTypes<Rt>>) -> Bytes {
         let committed = self.reporter.last_committed().map_or(0, |at| at.0);
         let append = Append::of(request, self.everywhere.load(Ordering::Relaxed), committed);
@@ -166,8 +168,9 @@ impl<T: Transport> Connection<T> {
         Request { call }.encode_to_vec().into()
     }
 
-    /// Sends an encoded request for entries. An acknowledgement that a conflict has overtaken fails: the member may have
-    /// lost its log in between, and openraft would count it towards a quorum.
+    /// Sends an encoded append request. A success becomes an error if the follower reported a conflict while the
+    /// request was in flight: it may have lost its log in between, and openraft would count the stale success towards a
+    /// quorum.
     pub(super) fn append<Rt: AsyncRuntime>(
         &self,
         request: Bytes,
@@ -244,7 +247,8 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
         let Some(at) = snapshot.meta.last_log_id else {
             return Err(fail(&"there is no checkpoint"));
         };
-        // The member copies the missing state itself, and restarts from it. openraft repeats this until then.
+        // No data is sent here. The follower's driver fetches a snapshot and restarts its member from it. openraft
+        // retries until then.
         let reply = self.ask(Call::Lacks(Lacks::of(vote, at))).await;
         match reply.and_then(Reply::into_has) {
             Ok(Ok(true)) => Ok(SnapshotResponse::new(vote)),

@@ -1,5 +1,7 @@
-//! Passes proposals to openraft, which refuses them if no quorum has answered the leader for a while. So proposals to a
-//! group that was quiet for long wait for such an answer.
+//! Submits proposals to openraft, and checks the leader lease.
+//!
+//! openraft refuses proposals unless a quorum has recently acknowledged the leader, and an idle group sends no
+//! heartbeats. Proposals after a long idle period are therefore deferred until a quorum has answered a new heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,32 +19,31 @@ use super::reporter::{Flight, Refusal, Reporter};
 use super::settings::{ANSWER_TIMEOUT_MS, LEASE_MS};
 use super::types::{Answer, LeaderTerm, MemberTypes};
 
-/// Time after a request that a quorum has answered for which the leader may read: less than the lease, since clocks drift
-/// and openraft may date a request too late.
+/// How long the leader may serve reads after sending a request that a quorum acknowledged. Shorter than the followers'
+/// lease, because clocks drift and openraft may record too late a send time.
 const READ_LEASE: Duration = Duration::from_millis(LEASE_MS * 2 / 3);
-/// The same for proposals: less than openraft's limit, which might be reached before the proposal arrives.
+/// The same for proposals. Shorter than openraft's limit, which could otherwise expire while the proposal is queued.
 const WRITE_LEASE: Duration = Duration::from_millis(ANSWER_TIMEOUT_MS * 2 / 3);
-/// Delay before a leader without an answer asks again.
+/// Delay before an unanswered heartbeat is repeated.
 const AGAIN: Duration = Duration::from_millis(100);
-/// Attempts of one renewal of the read lease.
+/// Heartbeats sent for one renewal of the read lease.
 const READ_TRIES: usize = 6;
-/// Attempts after which openraft gets the proposals, and refuses them.
+/// Heartbeats after which deferred proposals are submitted anyway, so that openraft refuses them.
 const WRITE_TRIES: usize = 40;
 
 /// A proposed entry.
 pub(super) struct Proposal {
-    /// The term its driver leads in.
+    /// The term in which the driver leads.
     pub(super) term: u64,
     pub(super) body: Body,
-    /// The driver's number for it; a leader's own entries have none.
+    /// The driver's id for the proposal. Blank entries have none.
     pub(super) flight: Option<Flight>,
 }
 
-/// Passes proposals to openraft.
 pub(super) struct Proposer<Rt: AsyncRuntime> {
     raft: Raft<MemberTypes<Rt>, Machine>,
     reporter: Arc<Reporter>,
-    /// Proposals that wait for a quorum's answer, in order; `None` if none need to.
+    /// Deferred proposals, in order, or `None` while proposals are submitted directly.
     held: Mutex<Option<Vec<Proposal>>>,
 }
 
@@ -56,16 +57,17 @@ const fn refusal<Rt: AsyncRuntime>(error: &ClientWriteError<MemberTypes<Rt>>) ->
     }
 }
 
-/// Whether a quorum has answered a request that a leader sent `within` this time, or it needs no other member.
+/// Whether a quorum has acknowledged a request that the leader sent `within` this time, or the group has a single
+/// voter.
 fn is_fresh<Rt: AsyncRuntime>(metrics: &RaftMetrics<MemberTypes<Rt>>, within: Duration) -> bool {
     let answered = metrics.last_quorum_acked.as_ref();
     answered.is_some_and(|at| at.elapsed() < within)
         || metrics.membership_config.membership().voter_ids().count() == 1
 }
 
-/// Puts a message into the core's queue, which has ample room. If it is full the message is dropped, and its callback
-/// learns that. Skipped once the core is shutting down: the send would join the core task, and cancelling that join makes
-/// later openraft calls panic.
+/// Queues a message for openraft's core without waiting. The queue is large; if it is full, the message is dropped and
+/// its callback is notified. Skipped once the core is shutting down: the send would join the core task, and cancelling
+/// that join makes later openraft calls panic.
 pub(super) fn send<Rt: AsyncRuntime>(raft: &Raft<MemberTypes<Rt>, Machine>, message: impl Future) {
     if raft.metrics().borrow_watched().running_state.is_ok() {
         let _sent = tokio::task::unconstrained(message).now_or_never();
@@ -81,7 +83,7 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         })
     }
 
-    /// Never waits.
+    /// Submits or defers `proposal`, without blocking.
     pub(super) fn propose(self: &Arc<Self>, proposal: Proposal) {
         let mut held = self.held.lock();
         if let Some(held) = held.as_mut() {
@@ -97,7 +99,7 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         drop(Rt::spawn(Arc::clone(self).wake()));
     }
 
-    /// Holds new proposals until [`Self::release`]; returns `false` if some wait already.
+    /// Defers new proposals until [`Self::release`]. Returns `false` if they are already being deferred.
     pub(super) fn hold(&self) -> bool {
         let mut held = self.held.lock();
         let is_free = held.is_none();
@@ -105,7 +107,7 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         is_free
     }
 
-    /// Passes on held proposals.
+    /// Submits the deferred proposals.
     pub(super) fn release(&self) {
         let mut held = self.held.lock();
         for proposal in held.take().into_iter().flatten() {
@@ -113,15 +115,15 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         }
     }
 
-    /// Whether the member [is fresh](is_fresh), or does not lead and needs no answer.
+    /// Whether [`has_quorum_ack`] holds, or this member is not the leader and needs no acknowledgement.
     fn is_heard(&self, within: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         !metrics.state.is_leader() || is_fresh(&metrics, within)
     }
 
-    /// Whether the member leads in `term`, and no other can have been elected until `ago`. A transfer of the leadership
-    /// holds proposals, and ends the lease early.
+    /// Whether this member leads in `term`, and held the lease `ago`. Always `false` while proposals are deferred,
+    /// because a leadership transfer defers them and ends the lease early.
     pub(super) fn had_lease(&self, term: u64, ago: Duration) -> bool {
         let is_held = self.held.lock().is_some();
         let metrics = self.raft.metrics();
@@ -130,7 +132,8 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         !is_held && leads && is_fresh(&metrics, READ_LEASE.saturating_add(ago))
     }
 
-    /// Sends up to `tries` heartbeats, until a quorum has answered a request from `within` before this call, or later.
+    /// Sends up to `attempts` heartbeats, until a quorum has acknowledged a request that was sent no earlier than
+    /// `within` before this call.
     async fn await_quorum(&self, within: Duration, tries: usize) {
         let start = Rt::Instant::now();
         let is_heard = || self.is_heard(within + start.elapsed());
@@ -149,12 +152,12 @@ impl<Rt: AsyncRuntime> Proposer<Rt> {
         self.await_quorum(READ_LEASE, READ_TRIES).await;
     }
 
-    /// Requests an answer of the others, without which openraft accepts no proposal.
+    /// Obtains a recent acknowledgement from a quorum, without which openraft accepts no proposal.
     pub(super) async fn rouse(&self) {
         self.await_quorum(WRITE_LEASE, WRITE_TRIES).await;
     }
 
-    /// Passes on waiting proposals once a quorum has answered.
+    /// Submits the deferred proposals once a quorum has responded, or the attempts are exhausted.
     async fn wake(self: Arc<Self>) {
         self.rouse().await;
         self.release();

@@ -1,4 +1,4 @@
-//! Passes events to a member's driver, each once and in log order. Shared by the member and the callbacks of openraft.
+//! Delivers events to a member's driver, each once and in log order. Shared by the member and openraft's callbacks.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,39 +11,39 @@ use parking_lot::Mutex;
 use super::body::{Body, Members, Position, ServerId, Vote};
 use super::mark::Mark;
 
-/// Most bytes of entries that the driver has not applied.
+/// Backpressure: delivery pauses while the driver has this many bytes of entries left to apply.
 const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 
-/// Number that a driver gives to a proposal.
+/// The id that a driver assigns to a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flight(pub u64);
 
-/// Reason why a proposal is not reported as committed.
+/// Why a proposal is not reported as committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// This member does not lead in the term the proposal was made in. Nothing was appended.
+    /// This member is not the leader in the proposal's term. Nothing was appended.
     NotLeading,
-    /// No quorum has answered the leader recently. Nothing was appended, but a later proposal may be.
+    /// No quorum has acknowledged the leader recently. Nothing was appended, but a later proposal may succeed.
     NoQuorum,
     /// The entry may be in a log, and may still be committed.
     Unknown,
 }
 
-/// A committed entry.
+/// The payload of a committed entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum What {
-    /// A proposal made here.
+    /// An entry that was proposed through this member.
     Own(Flight, EntryBody),
-    /// An entry of another member, or from before a restart.
+    /// An entry that was proposed elsewhere, or before a restart.
     Body(EntryBody),
     /// A leader's first entry.
     Blank {
-        /// Its term.
+        /// The leader's term.
         term: u64,
-        /// Whether this member leads from now on.
+        /// Whether this member is that leader.
         mine: bool,
     },
-    /// New servers of the group.
+    /// A membership change.
     Members(Members),
 }
 
@@ -52,26 +52,26 @@ pub enum What {
 pub enum Event {
     /// An entry was committed. The driver applies it and then calls [`Member::applied`](super::Member::applied).
     Committed {
-        /// Its index.
+        /// The log index of the entry.
         at: LogIndex,
-        /// Its content.
+        /// The payload of the entry.
         what: What,
     },
     /// A proposal was refused, or its outcome is unknown.
     Refused {
-        /// Number of the proposal.
+        /// The id of the proposal.
         flight: Flight,
-        /// Reason.
+        /// The reason.
         why: Refusal,
     },
-    /// This member no longer leads.
+    /// This member is no longer the leader.
     Deposed {
-        /// Term in which it led.
+        /// The term in which it was the leader.
         term: u64,
     },
 }
 
-/// Receives events from any thread. It must only queue them, and not call the member.
+/// Receives events, on any thread. It must only queue them, and must not call the member.
 pub type Inbox = Box<dyn Fn(Event) + Send + Sync>;
 
 struct Unapplied {
@@ -82,9 +82,9 @@ struct Unapplied {
 
 struct State {
     vote: Option<Vote>,
-    /// Term in which the driver knows that it leads.
+    /// The term in which the driver has been told that it leads.
     leads: Option<u64>,
-    /// Proposal whose entry is reported next.
+    /// The local proposal that the next committed entry belongs to.
     landed: Option<Flight>,
     unapplied: VecDeque<Unapplied>,
     unapplied_bytes: usize,
@@ -127,8 +127,8 @@ impl Reporter {
         }
     }
 
-    /// Notes the member's `vote`. One for another term or server ends its leadership: every loss begins with such a
-    /// vote.
+    /// Records the member's `vote`. A vote for another term or server deposes the driver: every loss of leadership
+    /// begins with such a vote.
     pub(super) fn voted(&self, vote: Vote) {
         let mut state = self.state.lock();
         state.vote = Some(vote);
@@ -142,12 +142,11 @@ impl Reporter {
         }
     }
 
-    /// The last vote.
     pub(super) fn vote(&self) -> Option<Vote> {
         self.state.lock().vote
     }
 
-    /// Notes that proposal `flight` was committed; its entry is reported next.
+    /// Records that the next committed entry belongs to the local proposal `proposal_id`.
     pub(super) fn landed(&self, flight: Flight) {
         self.state.lock().landed = Some(flight);
     }
@@ -209,7 +208,7 @@ impl Reporter {
         }
     }
 
-    /// Notes that the driver has applied all entries up to `at`.
+    /// Records that the driver has applied all entries up to `at`.
     pub(super) fn applied(&self, at: LogIndex) {
         let mut state = self.state.lock();
         while state.unapplied.front().is_some_and(|entry| entry.at.index <= at) {
@@ -237,7 +236,7 @@ impl Reporter {
         mark
     }
 
-    /// Calls `look` with this member's number and the applied members.
+    /// Calls `read` with this server's id and the applied membership.
     pub(super) fn with_members<T>(&self, look: impl FnOnce(ServerId, &Members) -> T) -> T {
         look(self.me, &self.state.lock().mark.members)
     }
@@ -258,7 +257,8 @@ impl Reporter {
         self.state.lock().leads
     }
 
-    /// Has the driver step down regardless of the member's state, since it may have been replaced without knowing.
+    /// Makes the driver step down regardless of openraft's state, since the member may have been replaced without
+    /// knowing it.
     pub(super) fn step_down(&self) {
         let mut state = self.state.lock();
         if let Some(term) = state.leads.take() {
@@ -279,7 +279,7 @@ impl Reporter {
         }
     }
 
-    /// Reports an event under the lock, which keeps events in order.
+    /// Delivers an event. The caller holds the lock, which keeps events in order.
     fn tell(&self, state: &State, event: Event) {
         if !state.stopped {
             (self.inbox)(event);

@@ -1,5 +1,5 @@
-//! Answers in place of permanently lost members, so that the remaining ones have a quorum. Only after an operator's
-//! rescue or removal: entries that only lost members had are gone then.
+//! Synthetic responses on behalf of permanently lost members, which give the survivors a quorum. Used only after an
+//! operator's rescue or removal, because entries that only the lost members had are discarded.
 
 use std::io;
 
@@ -8,10 +8,10 @@ use prost::Message;
 
 use super::wire::{Call, Here, Reply, Request, Response};
 
-/// Agrees to `request` like a member without a log: grants the vote and accepts all entries.
+/// Responds to `request` on behalf of a lost member: grants every vote and acknowledges all entries.
 ///
 /// # Errors
-/// When the request cannot be read.
+/// When the request is malformed.
 pub fn agree(request: Bytes) -> io::Result<Bytes> {
     let request = Request::decode(request).map_err(io::Error::other)?;
     let call = request
@@ -27,7 +27,8 @@ pub fn agree(request: Bytes) -> io::Result<Bytes> {
     Ok(Response { reply: Some(reply) }.encode_to_vec().into())
 }
 
-/// Answers `request` if a recovering member asks for the end of a lost member's log, so that it stops waiting for that one.
+/// If `request` is a recovering member's query for the end of a log, responds that the queried member is lost, so that
+/// recovery stops waiting for it. Returns `None` for other requests.
 #[must_use]
 pub fn report_lost(request: Bytes) -> Option<Bytes> {
     let Call::Where(_) = Call::from_request(request).ok()? else {

@@ -6,41 +6,42 @@ use natterjack_store::LogIndex;
 
 use super::{Members, ServerId};
 
-/// State that a member must copy, because the leader's log no longer has the entries. Its driver copies it from another
-/// member, and restarts the member from there.
+/// A member needs a snapshot, because the leader has purged the entries that it lacks. Its driver fetches the snapshot
+/// from a peer, and restarts the member from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lack {
-    /// The leader, which has the state.
+    /// The leader, which can provide the snapshot.
     pub leader: ServerId,
-    /// The state must include this entry.
+    /// The snapshot must include this entry.
     pub at: LogIndex,
 }
 
 /// Status of a member and its group.
 #[derive(Debug, Clone, Default)]
 pub struct Status {
-    /// The leader.
+    /// The current leader, if known.
     pub leader: Option<ServerId>,
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub leads: bool,
-    /// Whether its driver knows that.
+    /// Whether the driver has been told that it leads.
     pub serves: bool,
-    /// The term.
+    /// The current term.
     pub term: u64,
     /// The last entry in the log.
     pub last: Option<LogIndex>,
-    /// Last purged entry.
+    /// The last purged entry.
     pub purged: Option<LogIndex>,
-    /// Last entry passed to the driver.
+    /// The last committed entry that was delivered to the driver.
     pub committed: Option<LogIndex>,
-    /// The group's servers.
+    /// The latest membership in the log.
     pub members: Members,
-    /// On the leader, the known end of each server's log.
+    /// On the leader, the match index of each member.
     pub matched: BTreeMap<ServerId, Option<LogIndex>>,
-    /// Why the member has ended, if its log failed. It must be restarted from stored data.
+    /// The error that stopped the member, if its log failed. It must be restarted from stored data.
     pub failure: Option<String>,
-    /// State that the member must copy, since it will not get the entries.
+    /// Set if the member needs a snapshot, because the leader has purged the entries that it lacks.
     pub lacks: Option<Lack>,
-    /// Whether its disk may have lost data that others rely on. It does not vote until it has everything again.
+    /// Whether the member is recovering: its disk may have lost data that peers rely on, so it does not vote until it
+    /// has caught up.
     pub doubts: bool,
 }

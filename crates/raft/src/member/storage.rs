@@ -1,4 +1,4 @@
-//! Interface to the storage of a member's log, and its adapter for openraft. Decides nothing.
+//! The storage interface of a member's log, and its adapter for openraft.
 
 use std::fmt::Debug;
 use std::io;
@@ -17,38 +17,39 @@ use super::reporter::Reporter;
 use super::types::{MemberTypes, RaftEntry, RaftLogId, RaftVote};
 use super::voter::SharedVoting;
 
-/// Approximate size of entries sent to other members at once, bytes.
+/// Approximate maximum size of the entries in one append request, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Runs once when a write is durable, or has failed.
+/// A completion callback, which runs once when a write is durable or has failed.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// An entry with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Its position.
+    /// The term and index of the entry.
     pub at: Position,
-    /// Its content.
+    /// The content of the entry.
     pub body: Body,
 }
 
-/// Extent of a log.
+/// The bounds of a log, and its vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Extent {
     /// The last vote.
     pub vote: Option<Vote>,
-    /// Last purged entry.
+    /// The last purged entry.
     pub purged: Option<Position>,
-    /// Last entry, or `purged` if there are no others.
+    /// The last entry, or `purged` if the log is empty.
     pub last: Option<Position>,
 }
 
 /// The log of one member.
 ///
-/// Writes can be read at once and become durable **in the order they were made, including votes**: for openraft, a
-/// durable vote means that all earlier appends are durable too. A vote that overtakes them loses acknowledged messages.
+/// Writes are readable immediately, and become durable **in the order they were made, including votes**: openraft takes
+/// a durable vote to mean that all earlier appends are durable too. A vote that overtakes them loses acknowledged
+/// messages.
 pub trait LogStorage: Send + Sync + Debug + 'static {
-    /// Start, end and vote of the log.
+    /// Returns the bounds of the log, and its vote.
     fn extent(&self) -> Extent;
 
     /// Appends contiguous entries. Each replaces all entries from its index on.
@@ -57,26 +58,28 @@ pub trait LogStorage: Send + Sync + Debug + 'static {
     /// Stores and syncs a vote.
     fn vote(&self, vote: Vote, done: Done);
 
-    /// Why the log is no longer written, if it failed. Entries in [`Self::extent`] may not be durable then.
+    /// The error that stopped writes to the log, if any. Entries in [`Self::extent`] may not be durable then.
     fn failure(&self) -> Option<String> {
         None
     }
 
-    /// Whether entries or votes that other members rely on may be lost. Lasts until [`Self::trust`].
+    /// Whether the member is recovering: entries or votes that its peers rely on may be lost. Lasts until
+    /// [`Self::trust`].
     fn doubts(&self) -> bool {
         false
     }
 
-    /// Notes that nothing is missing any more. Becomes durable after earlier writes.
+    /// Records that recovery has finished. Becomes durable after all earlier writes.
     fn trust(&self) {}
 
-    /// Drops the entries from `from` on. Need not be durable: after a crash raft drops them again.
+    /// Truncates the log, removing the entries from index `from` on. Need not be durable: after a crash raft truncates
+    /// them again.
     fn cut(&self, from: LogIndex);
 
-    /// Drops the entries up to `upto`.
+    /// Removes the entries up to and including `upto`.
     fn purge(&self, upto: Position);
 
-    /// Drops all entries; the log continues after `at`.
+    /// Removes all entries. The log continues after `at`.
     fn restart(&self, at: Position);
 
     /// Reads entries up to `max_bytes`, but at least one if there is any.
@@ -95,7 +98,7 @@ async fn durably(write: impl FnOnce(Done)) -> io::Result<()> {
     receiver.await.map_err(io::Error::other)?
 }
 
-/// The log for openraft.
+/// Adapts a [`LogStorage`] to openraft.
 #[derive(Debug, Clone)]
 pub(super) struct RaftLog {
     pub(super) storage: Arc<dyn LogStorage>,
@@ -137,7 +140,8 @@ impl<Rt: AsyncRuntime> RaftLogReader<MemberTypes<Rt>> for RaftLog {
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
         let Extent { vote, last, .. } = self.storage.extent();
-        // After the loss of its vote, a member must not stand in a term that its log has passed. New groups may begin in term 1.
+        // A member that lost its vote must not campaign in a term that its log has already reached. New groups may
+        // start in term 1.
         let is_ahead = |last: &Position| last.term > vote.map_or(0, |vote| vote.term).max(1);
         let for_nobody = last.filter(is_ahead).map(|last| Vote {
             term: last.term,
@@ -177,7 +181,7 @@ impl<Rt: AsyncRuntime> RaftLogStorage<MemberTypes<Rt>> for RaftLog {
         self.voting.lock().begin_sync(self.voting.now());
         self.reporter.voted(vote);
         let synced = durably(|done| self.storage.vote(vote, done)).await;
-        // The winner's election lasts until the others have heard of it.
+        // For the winner, the election lasts until the followers have learned the result.
         let is_election = vote.term > 0 && (!vote.committed || vote.server == self.me);
         self.voting.lock().end_sync(self.voting.now(), is_election);
         synced

@@ -1,5 +1,5 @@
-//! Lets followers that a quorum does not need wait for several entries, and take them in one call and one sync. A commit
-//! needs the same disks as otherwise, and shares the processors and disks with less other work.
+//! Lazy replication: followers that the quorum does not need receive several entries in one call and one sync. A commit
+//! still waits for the same number of disks, and competes with less other work for CPU and I/O.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use super::body::{Members, ServerId};
 use super::types::RaftLogId;
 
-/// Shared by the connections of a leader.
+/// Shared by all connections of a leader.
 #[derive(Debug, Default)]
 pub(super) struct Thrift {
     is_on: AtomicBool,
-    /// Last entry that each follower got while it answered promptly.
+    /// The last entry that was sent to each follower while it was responding promptly.
     prompt: Mutex<BTreeMap<ServerId, RaftLogId>>,
 }
 
@@ -22,8 +22,8 @@ impl Thrift {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
-    /// Whether a follower may wait for entries, because prompt followers that make a quorum with the leader have them. If
-    /// not it gets them at once, and counts for the others if it is prompt.
+    /// Whether `append` may be delayed, because its entries were already sent to prompt followers that form a quorum
+    /// with the leader. Otherwise it is sent now, and its follower counts towards that quorum if it is prompt.
     pub(super) fn may_wait(&self, turn: &Turn<'_>) -> bool {
         if !self.is_on.load(Ordering::Relaxed) {
             return false;
@@ -40,12 +40,12 @@ impl Thrift {
     }
 }
 
-/// Entries that are about to go to a follower.
+/// Entries that are about to be sent to a follower.
 pub(super) struct Turn<'a> {
     pub(super) members: &'a Members,
     pub(super) leader: ServerId,
     pub(super) to: ServerId,
     pub(super) last: RaftLogId,
-    /// Whether the follower is likely to answer before the others would stop waiting.
+    /// Whether the follower is likely to respond before the delay of the other followers ends.
     pub(super) is_prompt: bool,
 }

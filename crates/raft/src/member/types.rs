@@ -1,4 +1,4 @@
-//! The types of replicated groups for openraft, over any runtime. Types only.
+//! openraft's type configuration for members, generic over the runtime.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -123,7 +123,7 @@ impl Vote {
     }
 }
 
-/// Callback with the outcome of a proposal; gets `None` if openraft dropped it silently.
+/// A callback for the outcome of a proposal. It receives `None` if openraft drops the proposal without a result.
 pub(crate) struct Answer<T>(Option<Box<dyn FnOnce(Option<T>) + Send>>);
 
 impl<T> Answer<T> {

@@ -1,7 +1,8 @@
-//! Carries out [`Voting`]: runs pre-votes, and stands between openraft and requests for votes and appends.
+//! Enforces the rules of [`Voting`]: runs pre-votes, and intercepts vote and append requests before they reach
+//! openraft.
 //!
-//! A vote is queued for openraft under the lock that checked the lease. So an append either renews the lease first, or
-//! reaches openraft after the vote.
+//! A vote is queued for openraft under the same lock that checks the lease. A concurrent append therefore either renews
+//! the lease first, or reaches openraft after the vote.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +27,8 @@ use super::types::MemberTypes;
 use super::voting::Voting;
 use super::wire::{Ask, Call, Reply, Request, Response};
 
-/// Time after which a heartbeat is answered without openraft, whose answer waits for all earlier appends to be synced.
+/// Time after which a heartbeat is answered without openraft, whose response waits for all earlier appends to be
+/// synced.
 const HEARTBEAT_SYNC_WAIT: Duration = Duration::from_millis(20);
 
 /// [`Voting`] with its clock, shared by a member's log, network and voter.
@@ -60,9 +62,9 @@ impl SharedVoting {
     }
 }
 
-/// A member's part in elections.
+/// A member's role as voter and candidate.
 pub(super) struct Voter<Rt: AsyncRuntime> {
-    /// Has the member's handles: openraft, log and transport.
+    /// Provides the member's handles to openraft, the log and the transport.
     pub(super) member: Arc<Doubt<Rt>>,
     pub(super) voting: Arc<SharedVoting>,
 }
@@ -80,7 +82,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         Reply::refused(self.member.reporter.vote(), self.last())
     }
 
-    /// Whether this member leads, and a quorum has answered it within the lease.
+    /// Whether this member is the leader, and a quorum has acknowledged it within the lease.
     fn leads_with_lease(&self) -> bool {
         let metrics = self.member.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -88,7 +90,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         metrics.state.is_leader() && answered.is_some_and(|at| at.elapsed() < LEASE)
     }
 
-    /// Answers a leader's entries or heartbeat.
+    /// Handles an append request or a heartbeat.
     pub(super) async fn append(&self, request: AppendEntriesRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
         let (leader, is_heartbeat) = (Vote::of(request.vote), request.entries.is_empty());
         let last = request.entries.last().map(|entry| entry.log_id);
@@ -119,7 +121,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         Ok(Reply::appended(answer))
     }
 
-    /// Answers a request for a pre-vote, without waiting for openraft or the disk.
+    /// Handles a pre-vote request, without waiting for openraft or the disk.
     pub(super) fn pre_vote(&self, request: &VoteRequest<MemberTypes<Rt>>) -> Reply {
         let (candidate, term) = (Vote::of(request.vote), self.term());
         let (theirs, own) = (request.last_log_id.map(Position::of), self.last());
@@ -135,10 +137,10 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         Reply::voted(&granted)
     }
 
-    /// Answers a request for a vote.
+    /// Handles a vote request.
     pub(super) async fn vote(&self, mut request: VoteRequest<MemberTypes<Rt>>) -> io::Result<Reply> {
         let (term, own_term) = (Vote::of(request.vote).term, self.term());
-        // Marked as a transfer, the request passes openraft's long lease.
+        // Mark the request as a transfer, so that openraft ignores its own long lease. The short lease is checked here.
         let is_transfer = std::mem::replace(&mut request.leadership_transfer, true);
         if !is_transfer && self.leads_with_lease() {
             return Ok(self.refusal());
@@ -161,7 +163,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         Ok(Reply::voted(&answer))
     }
 
-    /// Starts an election, if one is called for; with `pre`, once a quorum of `members` has granted a pre-vote.
+    /// Starts an election if one is needed. With `pre`, a quorum of `members` must grant a pre-vote first.
     pub(super) fn campaign(self: &Arc<Self>, members: Members, pre: bool) {
         let epoch = self.voting.lock().epoch();
         if !pre {
@@ -171,7 +173,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         }
     }
 
-    /// Starts an election, unless a vote or a leader has come since `epoch`.
+    /// Starts an election, unless `generation` is outdated or the election is no longer needed.
     fn elect(&self, epoch: u64) {
         let mut voting = self.voting.lock();
         if voting.epoch() == epoch && voting.wants_election(self.voting.now()) {
@@ -180,7 +182,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         }
     }
 
-    /// Runs one round of pre-votes. Rounds may overlap, so an answer counts however late it is.
+    /// Runs one pre-vote round. Rounds may overlap, so a response counts however late it arrives.
     async fn run_pre_vote(self: Arc<Self>, members: Members, epoch: u64) {
         let me = self.member.me;
         let vote = Vote {
@@ -202,7 +204,8 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
             }
         }
         if self.member.raft.metrics().borrow_watched().state.is_leader() {
-            // After a failed transfer openraft still leads, and starts no election until it has voted for another member.
+            // After a failed transfer openraft is still the leader, and starts no election until it has voted for
+            // another member.
             if let Some(server) = granted.into_iter().find(|id| *id != me) {
                 self.adopt_term(Vote { server, ..vote }).await;
             }
@@ -224,7 +227,7 @@ impl<Rt: AsyncRuntime> Voter<Rt> {
         Some((to, reply.into_voted().ok()?))
     }
 
-    /// Adopts another member's vote of a later term. Otherwise the member with the longest log might never be elected.
+    /// Adopts a peer's vote if it has a later term. Otherwise the member with the longest log might never be elected.
     async fn adopt_term(&self, vote: Vote) {
         if vote.term > self.term() {
             let vote = Vote {

@@ -1,9 +1,12 @@
-//! Decides when a member may vote or campaign, and which heartbeats it may answer without its disk. Time is an argument.
+//! The follower's side of the leader lease: when a member may vote or campaign, and which heartbeats it may answer
+//! without waiting for its disk. Time is an argument.
 //!
-//! openraft has one timeout for leases, votes and proposals. It is set so long that late answers count, and the short
-//! lease is kept here instead. The invariant: for [`LEASE`] after a member has accepted a leader's request, it votes for
-//! nobody, itself included, unless that leader transfers its leadership. A restart keeps the promise, since it counts as
-//! such a request. The rules for pre-votes only avoid needless elections; safety does not depend on them.
+//! openraft has a single timeout for leases, votes and proposals. It is set high so that late responses still count,
+//! and the short lease is enforced here instead.
+//!
+//! Invariant: for [`LEASE`] after a member has accepted a leader's request, it votes for nobody, not even itself,
+//! unless that leader transfers its leadership. The lease is not stored, so a follower that restarts assumes that it
+//! has just accepted a request. The pre-vote rules only avoid needless elections; safety does not depend on them.
 
 use std::time::Duration;
 
@@ -12,26 +15,27 @@ use natterjack_store::LogIndex;
 use super::body::{ServerId, Vote};
 use super::settings::LEASE;
 
-/// Longest time for which measured delays put off an election or extend a wait.
+/// Upper bound on how long measured latencies postpone an election or extend a timeout.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// A member's promises and measurements.
+/// The lease that a member has granted, and the latencies that it has measured.
 #[derive(Debug, Default)]
 pub(super) struct Voting {
     lease_until: Duration,
-    /// Until when the leader's server counts as alive. The leader of a quiet group sends nothing that renews the lease.
+    /// Until when the leader's server counts as alive. The leader of an idle group sends nothing that would renew the
+    /// lease.
     leader_alive_until: Duration,
-    /// Until when the last election may still be waiting for disks and answers.
+    /// Until when the last election may still be waiting for syncs and responses.
     election_until: Duration,
-    /// When the vote that is being synced was written.
+    /// When the sync of the pending vote started.
     syncing_since: Option<Duration>,
-    /// Recent peak of the time that other members take to answer.
+    /// Decaying maximum of the peers' response times.
     answer_time: Duration,
     /// The leader, and the last entry that was acknowledged to it as durable.
     acknowledged: Option<(Vote, LogIndex)>,
-    /// Changes with each vote. Pre-vote rounds and appends from an earlier epoch are outdated.
+    /// Incremented with each vote. Pre-vote rounds and appends from an earlier generation are outdated.
     epoch: u64,
-    /// Whether this member has given way to another pre-candidate since it last voted or heard of a leader.
+    /// Whether this member has yielded to another pre-candidate since its last vote or contact with a leader.
     has_yielded: bool,
 }
 
@@ -49,7 +53,7 @@ impl Voting {
         self.epoch
     }
 
-    /// Renews the lease. Must precede the answer to the leader's request.
+    /// Renews the lease. Must be called before responding to the leader's request.
     pub(super) fn renew_lease(&mut self, now: Duration) {
         self.lease_until = now + LEASE;
         self.has_yielded = false;
@@ -59,26 +63,26 @@ impl Voting {
         self.leader_alive_until = until;
     }
 
-    /// Whether the lease allows a vote in `term`. Only the leader of `own_term` can waive it by a transfer, whose
-    /// candidate campaigns in the next term.
+    /// Whether the lease allows a vote in `term`. Only the leader of `own_term` can waive the lease, by a transfer
+    /// whose target campaigns in the next term.
     pub(super) fn may_vote(&self, now: Duration, own_term: u64, term: u64, is_transfer: bool) -> bool {
         now >= self.lease_until || is_transfer && term.checked_sub(1) == Some(own_term)
     }
 
-    /// Whether a new election is called for: there is no leader, and no election that may yet produce one.
+    /// Whether a new election is needed: there is no live leader, and no election in progress that may produce one.
     pub(super) fn wants_election(&self, now: Duration) -> bool {
         let until = self.lease_until.max(self.leader_alive_until);
         self.syncing_since.is_none() && now >= until.max(self.election_until)
     }
 
-    /// Notes that openraft is asked for a vote, which may depose the leader.
+    /// Records that a vote request is passed to openraft, which may depose the leader.
     pub(super) const fn begin_vote(&mut self) {
         self.epoch += 1;
         self.acknowledged = None;
     }
 
-    /// Abandons running pre-vote rounds for another candidate's, since over slow links both would win and split the
-    /// vote. Only once, because the other one may never reach a quorum.
+    /// Abandons this member's pre-vote rounds in favor of another candidate, since on slow links both would win and
+    /// then split the vote. Yields only once, because the other candidate may never reach a quorum.
     pub(super) const fn yield_once(&mut self) {
         if !std::mem::replace(&mut self.has_yielded, true) {
             self.epoch += 1;
@@ -91,8 +95,8 @@ impl Voting {
         self.has_yielded = false;
     }
 
-    /// Notes that the vote is durable. If `is_election`, the other members' syncs and answers are still to come, and
-    /// probably take as long as the measured ones.
+    /// Records that the vote is durable. If `is_election`, the peers' syncs and responses are still to come, and are
+    /// expected to take as long as the measured ones.
     pub(super) fn end_sync(&mut self, now: Duration, is_election: bool) {
         let sync_time = now.saturating_sub(self.syncing_since.take().unwrap_or(now));
         let delay = (sync_time * 2 + self.answer_delay()).min(DELAY_MAX);
@@ -103,19 +107,20 @@ impl Voting {
         self.answer_time = time.max(self.answer_time * 7 / 8);
     }
 
-    /// Time to add to a wait for other members: one answer under way, and the next.
+    /// Time to add to a wait for peers: one response that is in flight, plus the next.
     pub(super) fn answer_delay(&self) -> Duration {
         (self.answer_time * 2).min(DELAY_MAX)
     }
 
-    /// Notes that an append of `leader`, which arrived in `epoch`, is durable up to `last`.
+    /// Records that an append from `leader`, which arrived in `generation`, is durable up to `last`.
     pub(super) fn acknowledge(&mut self, epoch: u64, leader: Vote, last: LogIndex) {
         if epoch == self.epoch && !self.has_acknowledged(leader, last) {
             self.acknowledged = Some((leader, last));
         }
     }
 
-    /// Whether a heartbeat of `leader` after entry `prev` only asks for what was acknowledged before.
+    /// Whether a heartbeat from `leader` with previous index `prev` only confirms entries that were already
+    /// acknowledged.
     pub(super) fn has_acknowledged(&self, leader: Vote, prev: LogIndex) -> bool {
         self.acknowledged
             .is_some_and(|(vote, last)| vote == leader && prev <= last)

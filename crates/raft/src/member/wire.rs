@@ -1,4 +1,5 @@
-//! Messages between members, in protobuf. Records have the same bytes as in the journal. Decides nothing.
+//! The protobuf messages between members, and the encoding of votes and applied state on disk. Message records have the
+//! same bytes as in the journal.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,7 +31,7 @@ pub(super) struct Ballot {
     server: u64,
     #[prost(bool, tag = "3")]
     committed: bool,
-    /// On disk only: whether the member may have lost data that others rely on.
+    /// On disk only: whether the member is recovering.
     #[prost(bool, tag = "4")]
     doubts: bool,
 }
@@ -74,7 +75,7 @@ struct Membership {
     learners: Vec<u64>,
 }
 
-/// A [`Mark`].
+/// An [`AppliedState`].
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Kept {
     #[prost(message, optional, tag = "1")]
@@ -95,16 +96,16 @@ pub(super) struct Append {
     commit: Option<LogId>,
     #[prost(message, repeated, tag = "7")]
     entries: Vec<Entry>,
-    /// Last entry that all members have.
+    /// The last index that all members have. Followers may purge up to there.
     #[prost(uint64, tag = "8")]
     pub(super) everywhere: u64,
-    /// Last committed entry when the request was sent. `commit` may be older: openraft makes a request first, and then
-    /// waits if the member was out of reach.
+    /// The commit index when the request was sent. `commit` may be older, because openraft builds a request first and
+    /// then backs off if the follower was unreachable.
     #[prost(uint64, tag = "9")]
     pub(super) committed: u64,
 }
 
-/// Asks for a vote.
+/// Requests a vote or a pre-vote.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Ask {
     #[prost(message, optional, tag = "3")]
@@ -117,7 +118,7 @@ pub(super) struct Ask {
     handed: bool,
 }
 
-/// Transfers the leadership.
+/// Asks a member to take over the leadership.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Hand {
     #[prost(message, optional, tag = "1")]
@@ -128,12 +129,12 @@ pub(super) struct Hand {
     last: Option<LogId>,
 }
 
-/// Tells a member that the leader's log no longer has its missing entries.
+/// Tells a member that it needs a snapshot, because the leader has purged the entries that it lacks.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Lacks {
     #[prost(message, optional, tag = "1")]
     vote: Option<Ballot>,
-    /// Entry of the leader's checkpoint.
+    /// The last entry in the leader's checkpoint.
     #[prost(message, optional, tag = "2")]
     at: Option<LogId>,
 }
@@ -148,7 +149,7 @@ pub(super) enum Call {
     Hand(Hand),
     #[prost(message, tag = "4")]
     Lacks(Lacks),
-    /// Asks for the end of the member's log.
+    /// Asks where the member's log ends.
     #[prost(bool, tag = "5")]
     Where(bool),
 }
@@ -162,7 +163,7 @@ impl Call {
             .ok_or_else(|| io::Error::other("a request without content"))
     }
 
-    /// The server in whose name the call is made, and its term.
+    /// The server that the call names as its sender, and that server's term.
     pub(super) fn sender(&self) -> Option<(ServerId, u64)> {
         match self {
             Self::Append(Append { vote, .. })
@@ -180,7 +181,7 @@ pub(super) struct Request {
     pub(super) call: Option<Call>,
 }
 
-/// Answers an [`Ask`].
+/// The response to a [`RequestVote`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Told {
     #[prost(message, optional, tag = "1")]
@@ -191,42 +192,42 @@ pub(super) struct Told {
     last: Option<LogId>,
 }
 
-/// End of a member's log.
+/// The response to [`Call::Where`].
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Here {
-    /// Whether it leads.
+    /// Whether the member is the leader.
     #[prost(bool, tag = "1")]
     pub(super) leads: bool,
     #[prost(message, optional, tag = "2")]
     last: Option<LogId>,
-    /// The servers that its log names.
+    /// The membership in its log.
     #[prost(fixed64, repeated, tag = "3")]
     pub(super) servers: Vec<u64>,
-    /// Whether this answer is made up for a lost member, whose log is unknown.
+    /// Whether this is a synthetic response for a lost member, whose log is unknown.
     #[prost(bool, tag = "4")]
     pub(super) is_lost: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, prost::Oneof)]
 pub(super) enum Reply {
-    /// All sent entries are in the log.
+    /// All entries of the request were appended.
     #[prost(bool, tag = "1")]
     Whole(bool),
-    /// The log has the sent entries up to here.
+    /// The entries were appended up to this one.
     #[prost(message, tag = "4")]
     Matching(LogId),
-    /// The log has a different entry before the sent ones.
+    /// The log does not contain the request's previous entry.
     #[prost(bool, tag = "5")]
     Conflict(bool),
-    /// The member has voted for a later leader.
+    /// The member has a higher vote than the sender.
     #[prost(message, tag = "6")]
     Higher(Ballot),
     #[prost(message, tag = "8")]
     Voted(Told),
-    /// Whether the member takes the leadership.
+    /// Whether the member accepts a leadership transfer.
     #[prost(bool, tag = "9")]
     Handed(bool),
-    /// Whether the member has the state of the leader's checkpoint.
+    /// Whether the member has applied the log up to the leader's checkpoint.
     #[prost(bool, tag = "10")]
     Has(bool),
     #[prost(message, tag = "11")]
@@ -353,7 +354,7 @@ fn members(membership: Membership) -> Members {
     }
 }
 
-/// Encodes a stored vote, and whether the member may have lost data.
+/// Encodes a vote and the recovering flag for storage.
 pub(super) fn encode_vote(vote: Option<Vote>, doubts: bool) -> Vec<u8> {
     let ballot = vote.and_then(|vote| ballot(vote.to_raft())).unwrap_or_default();
     Ballot { doubts, ..ballot }.encode_to_vec()
@@ -366,7 +367,6 @@ pub(super) fn decode_vote(bytes: &[u8]) -> io::Result<(Option<Vote>, bool)> {
     Ok((Some(vote).filter(|vote| vote.term > 0), doubts))
 }
 
-/// Encodes a mark.
 pub(super) fn encode_mark(mark: &Mark) -> Vec<u8> {
     let id = |at: Position| log_id(at.to_raft());
     let kept = Kept {
@@ -388,7 +388,7 @@ pub(super) fn decode_mark(bytes: Bytes) -> io::Result<Mark> {
 }
 
 impl Append {
-    /// Whether it has no entries.
+    /// Whether the request has no entries.
     pub(super) const fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -417,7 +417,8 @@ impl Append {
     }
 
     pub(super) fn into_raft<Rt: AsyncRuntime>(self) -> io::Result<AppendEntriesRequest<MemberTypes<Rt>>> {
-        // A leader that purges its log while it reads may skip entries, and openraft would store the rest at wrong indexes.
+        // A leader that purges its log during a read may skip entries, and openraft would store the rest at the wrong
+        // indexes.
         let prev = self.prev.as_ref().map_or(0, |prev| prev.index);
         let mut offsets = (1..).zip(&self.entries);
         if offsets.any(|(offset, entry)| prev.checked_add(offset) != Some(entry.index)) {
@@ -449,7 +450,6 @@ impl Here {
         }
     }
 
-    /// The last entry.
     pub(super) fn last(&self) -> Option<Position> {
         let last = self.last.as_ref().filter(|last| last.index > 0)?;
         Some(Position {
@@ -460,7 +460,7 @@ impl Here {
 }
 
 impl Ask {
-    /// Last entry of the candidate.
+    /// The last entry in the candidate's log.
     pub(super) fn last(&self) -> Option<Position> {
         positions(self.last.clone()).ok()?.map(Position::of)
     }
@@ -509,7 +509,7 @@ impl Lacks {
         }
     }
 
-    /// The leader's vote, and the entry.
+    /// Returns the leader's vote and the index of its checkpoint.
     pub(super) fn read(self) -> io::Result<(Vote, LogIndex)> {
         let at = positions(self.at)?.ok_or_else(|| invalid("a checkpoint of nothing"))?;
         Ok((Vote::of(vote(self.vote)?), Position::of(at).index))
@@ -517,7 +517,7 @@ impl Lacks {
 }
 
 impl Reply {
-    /// Whether the member has the leader's checkpoint, or its later vote.
+    /// Returns whether the member has reached the leader's checkpoint, or the member's higher vote.
     pub(super) fn into_has(self) -> io::Result<Result<bool, RaftVote>> {
         match self {
             Self::Has(has) => Ok(Ok(has)),
@@ -526,7 +526,7 @@ impl Reply {
         }
     }
 
-    /// Answer of a member that has voted for a later leader.
+    /// The response of a member that has a higher vote than the sender.
     pub(super) fn higher(vote: Vote) -> Self {
         Self::Higher(ballot(vote.to_raft()).unwrap_or_default())
     }

@@ -12,10 +12,10 @@ use crate::world::World;
 pub(crate) struct Copies {
     /// The group of each stream, and its last committed entry with content.
     committed: BTreeMap<u64, (u64, Position)>,
-    /// The last committed entry without content of each group, and the group's key in the checks of logs.
+    /// The last committed entry without content of each group, and the group's key in the log checks.
     without_content: BTreeMap<u64, (Position, u64)>,
     pub(crate) forfeited: BTreeSet<u64>,
-    /// Streams, and servers that the operator has taken out of them while they may have been offline.
+    /// Pairs of a stream and a server that the operator removed from it while the server may have been offline.
     pub(crate) abandoned: BTreeSet<(u64, ServerId)>,
 }
 
@@ -47,7 +47,7 @@ impl World {
         self.machine(id).was_removed || self.checks().copies.lock().abandoned.contains(&(stream, id))
     }
 
-    /// Streams of which no other server than `id` has a complete copy.
+    /// The streams whose only complete copy is on server `id`.
     pub(crate) fn only_on(&self, id: ServerId) -> Vec<u64> {
         let is_only = |stream: &u64| {
             self.complete_copies(*stream)
@@ -65,7 +65,8 @@ impl World {
         self.checks().copies.lock().forfeited.insert(stream);
     }
 
-    /// Lets a group commit other entries in place of those without content, if the operator has destroyed their last copy.
+    /// Allows a group to commit different entries in place of entries without content, if the operator has destroyed
+    /// their last copy.
     pub(crate) fn forget_destroyed_entries(&self) {
         let copies = self.checks().copies.lock();
         for (&group, &(at, key)) in &copies.without_content {
@@ -83,7 +84,7 @@ impl World {
         }
     }
 
-    /// Checks that server `id` may delete its replica of `group`. This holds for copies that were given up too.
+    /// Checks that server `id` may delete its replica of `group`. This also applies to abandoned replicas.
     pub(crate) fn check_deletion(&self, id: ServerId, stream: u64, group: u64) {
         let is_current = self
             .checks()
@@ -125,7 +126,7 @@ impl World {
             );
             self.checks().hold_for(stream, Err(why));
         }
-        // Servers that were given up but still exist may go on acknowledging messages among themselves.
+        // Servers that were given up but still exist may keep acknowledging messages among themselves.
         let may_fork =
             |id: &ServerId| self.is_given_up(stream, *id) && self.disk(*id).durable(group).is_some();
         if from < Some(at) || self.ids().iter().any(may_fork) {

@@ -1,5 +1,5 @@
-//! A message does not come again once the consumer has confirmed its acknowledgement, and none is skipped. Source: "double ack" and explicit
-//! acknowledgement (docs.nats.io, "Consumers").
+//! No message is redelivered after the consumer has confirmed its ack, and none is skipped. Source: "double ack" and
+//! explicit acknowledgement (docs.nats.io, "Consumers").
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +13,13 @@ struct Consumer {
     delivered: BTreeSet<u64>,
     /// Acknowledgements that clients sent.
     sent: BTreeSet<u64>,
-    /// The progress of the server that confirmed each.
+    /// For each confirmed ack, the progress of the server that confirmed it.
     confirmed: BTreeMap<u64, Progress>,
-    /// Whether its own group may have lost acknowledgements, as it does when it loses a server.
+    /// Whether the consumer's own group may have lost acks, as it does when it loses a server.
     may_repeat: bool,
 }
 
-/// How far a server has applied the log of a stream, and that of its consumer's own group with this token.
+/// A server's applied index in a stream's log, and the token and applied index of the consumer's own group.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Progress {
     pub(crate) stream: u64,
@@ -48,7 +48,7 @@ impl Deliveries {
         self.consumer(stream, name).may_repeat = true;
     }
 
-    /// Notes that a server delivers `seq`. One that does not know of its successor yet may deliver again.
+    /// Records that a server delivers `seq`. A server that does not know of its successor yet may redeliver.
     pub(crate) fn delivered(&mut self, stream: u64, name: &str, seq: u64, progress: Progress) -> Held {
         let consumer = self.consumer(stream, name);
         consumer.delivered.insert(seq);
@@ -60,12 +60,12 @@ impl Deliveries {
         }
     }
 
-    /// A client acknowledges `seq`.
+    /// Records that a client acknowledges `seq`.
     pub(crate) fn sent(&mut self, stream: u64, name: &str, seq: u64) {
         self.consumer(stream, name).sent.insert(seq);
     }
 
-    /// Notes that a server confirms the acknowledgement of `seq`.
+    /// Records that a server confirms the ack of `seq`.
     pub(crate) fn confirmed(&mut self, stream: u64, name: &str, seq: u64, progress: Progress) {
         self.consumer(stream, name)
             .confirmed
@@ -73,7 +73,7 @@ impl Deliveries {
             .or_insert(progress);
     }
 
-    /// Acknowledgements that were confirmed.
+    /// The number of confirmed acks.
     pub(crate) fn count(&self) -> usize {
         self.0.values().map(|consumer| consumer.confirmed.len()).sum()
     }

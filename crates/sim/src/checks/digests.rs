@@ -1,5 +1,5 @@
-//! Replicas that have applied the log up to the same entry are in the same state. Source: the house rule that applying an entry is
-//! deterministic; Raft's "State Machine Safety" is of no use without it.
+//! Replicas that have applied the log up to the same entry are in the same state. Source: this project's rule that
+//! applying an entry is deterministic, without which Raft's "State Machine Safety" is useless.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::Held;
 #[derive(Debug, Default)]
 pub(crate) struct Digests {
     seen: BTreeMap<(u64, LogIndex), (u64, ServerId)>,
-    /// The server whose disk was damaged: its replicas may differ until they have healed.
+    /// The server whose disk was damaged. Its replicas may differ until they are repaired.
     damaged: Option<ServerId>,
 }
 
@@ -25,7 +25,7 @@ impl Digests {
         self.seen.retain(|(other, at), _| *other != group || *at <= kept);
     }
 
-    /// Notes that `server` has applied `group`'s log up to `at`, and the `digest` of its state then.
+    /// Records the `digest` of `server`'s state after it has applied `group`'s log up to `at`.
     pub(crate) fn applied(&mut self, group: u64, at: LogIndex, digest: u64, server: ServerId) -> Held {
         if self.damaged == Some(server) {
             return Ok(());

@@ -11,7 +11,7 @@ use super::Held;
 pub(crate) struct Leaders(BTreeMap<(u64, u64), ServerId>);
 
 impl Leaders {
-    /// `server` leads `group` in `term`.
+    /// Records that `server` leads `group` in `term`.
     pub(crate) fn leads(&mut self, group: u64, term: u64, server: ServerId) -> Held {
         let first = *self.0.entry((group, term)).or_insert(server);
         if first == server {
@@ -22,7 +22,7 @@ impl Leaders {
         ))
     }
 
-    /// Terms in which somebody led.
+    /// The number of terms that had a leader.
     pub(crate) fn count(&self) -> usize {
         self.0.len()
     }

@@ -1,7 +1,8 @@
-//! Logs that have the same entry at a place have the same entries before it, and members commit the same entry at a place. Source: Raft,
-//! "Log Matching" and "State Machine Safety" (Ongaro and Ousterhout 2014, figure 3).
+//! Logs with the same entry at a position have the same entries before it, and all members commit the same entry at an
+//! index. Source: Raft, "Log Matching" and "State Machine Safety" (Ongaro and Ousterhout 2014, figure 3).
 //!
-//! Each entry names its content and the term of the one before. If those agree wherever the entry is appended, whole logs do.
+//! Each entry is recorded with a hash of its content and the term of the previous entry. If those agree wherever the
+//! entry is appended, the logs agree by induction.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,11 +15,11 @@ use super::Held;
 #[derive(Debug)]
 struct Seen {
     content: u64,
-    /// Term of the entry before, where that was there.
+    /// The term of the previous entry, if known.
     before: Option<u64>,
 }
 
-/// Entries of all groups, wherever they are.
+/// The entries of all groups on all servers.
 #[derive(Debug, Default)]
 pub(crate) struct Logs {
     appended: BTreeMap<(u64, Position), Seen>,
@@ -42,7 +43,7 @@ fn content(body: &Body) -> u64 {
 }
 
 impl Logs {
-    /// Notes that a member of `group` appends `entries` behind the entry `before`.
+    /// Records that a member of `group` appends `entries` after the entry `before`.
     pub(crate) fn appended(&mut self, group: u64, before: Option<Position>, entries: &[Record]) -> Held {
         let mut term = before.map(|before| before.term);
         for Record { at, body } in entries {
@@ -67,7 +68,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Notes that a member of `group` learns that the entry at `at` is committed.
+    /// Records that a member of `group` learns that the entry at `at` is committed.
     pub(crate) fn committed(&mut self, group: u64, at: LogIndex, what: &What) -> Held {
         let mut hasher = DefaultHasher::new();
         match what {
@@ -89,7 +90,7 @@ impl Logs {
             .retain(|(other, at), _| *other != group || *at <= kept);
     }
 
-    /// Entries committed in all groups.
+    /// The number of committed entries in all groups.
     pub(crate) fn count(&self) -> usize {
         self.committed.len()
     }

@@ -1,6 +1,7 @@
-//! A message that a publisher was told is stored is there on every replica, once, under the sequence it was told, behind those that the
-//! publisher had stored before. Nothing but a purge, a delete, a limit or its consumers may take it away. Source: the PubAck's promise and
-//! `Nats-Msg-Id` (docs.nats.io, "JetStream Model Deep Dive"); Jepsen's NATS 2.12.1 report shows what breaks it.
+//! An acknowledged message is stored on every replica, exactly once, under the sequence in its PubAck, and after the
+//! publisher's earlier messages. Only a purge, a delete, a limit or its consumers may remove it. Source: the guarantees
+//! of PubAck and `Nats-Msg-Id` (docs.nats.io, "JetStream Model Deep Dive"). Jepsen's NATS 2.12.1 report shows what
+//! violates them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +12,13 @@ struct Stream {
     by_seq: BTreeMap<u64, String>,
     by_id: BTreeMap<String, u64>,
     acknowledged: BTreeSet<u64>,
-    /// Acknowledgements, also of sequences that a forfeited stream has used before.
+    /// The number of PubAcks, including those for sequences that a forfeited stream has reused.
     answers: usize,
     /// The last message of each publisher.
     last: BTreeMap<String, u64>,
     /// Messages before this one may have been purged.
     purged: u64,
     deleted: BTreeSet<u64>,
-    /// The stream keeps so many.
     max_msgs: Option<u64>,
 }
 
@@ -43,18 +43,18 @@ impl Messages {
         self.stream(stream_id).max_msgs = max_msgs;
     }
 
-    /// Notes that a client asks for a purge of everything before `up_to`.
+    /// Records that a client requests a purge of everything before `up_to`.
     pub(crate) fn purges(&mut self, stream_id: u64, up_to: u64) {
         let stream = self.stream(stream_id);
         stream.purged = stream.purged.max(up_to);
     }
 
-    /// Notes that a client asks for `seq` to be deleted.
+    /// Records that a client requests the deletion of `seq`.
     pub(crate) fn deletes(&mut self, stream_id: u64, seq: u64) {
         self.stream(stream_id).deleted.insert(seq);
     }
 
-    /// Notes that a client saw the message `id` as `seq`.
+    /// Records that a client saw message `id` at sequence `seq`.
     pub(crate) fn seen(&mut self, stream_id: u64, seq: u64, id: &str) -> Held {
         let stream = self.stream(stream_id);
         let other = stream.by_seq.entry(seq).or_insert_with(|| id.to_owned());
@@ -70,7 +70,7 @@ impl Messages {
         Ok(())
     }
 
-    /// Notes that a publisher gets the acknowledgement of message `id` as `seq`.
+    /// Records that a publisher received a PubAck with `seq` for message `id`.
     pub(crate) fn acknowledged(&mut self, stream_id: u64, seq: u64, id: &str) -> Held {
         self.stream(stream_id).answers += 1;
         self.seen(stream_id, seq, id)?;
@@ -87,7 +87,7 @@ impl Messages {
         Ok(())
     }
 
-    /// Messages acknowledged so far, of all streams.
+    /// The number of acknowledged messages in all streams.
     pub(crate) fn count(&self) -> usize {
         self.0.values().map(|stream| stream.acknowledged.len()).sum()
     }
@@ -96,14 +96,14 @@ impl Messages {
         self.0.get(&stream_id).map_or(0, |stream| stream.answers)
     }
 
-    /// A random message of those acknowledged, chosen by `random`.
+    /// Picks an acknowledged message by `random`.
     pub(crate) fn any(&self, stream_id: u64, random: u64) -> Option<u64> {
         let all = &self.0.get(&stream_id)?.acknowledged;
         let last = *all.last()?;
         all.range(random % (last + 1)..).next().copied()
     }
 
-    /// Whether anything but consumers may have removed the message.
+    /// Whether a purge, a delete or a limit may have removed the message.
     pub(crate) fn may_be_removed(&self, stream_id: u64, seq: u64, last_seq: u64) -> bool {
         let Some(stream) = self.0.get(&stream_id) else {
             return false;
@@ -120,8 +120,8 @@ impl Messages {
             .flat_map(|stream| stream.acknowledged.iter().copied())
     }
 
-    /// Compares a replica with what clients were told, when all faults are over. `is_used` says of a message whether consumers may have
-    /// taken it.
+    /// Compares a replica with the PubAcks that clients received, once all faults have ended. `is_consumed` says
+    /// whether consumers may have removed a message.
     pub(crate) fn compare(
         &mut self,
         stream_id: u64,

@@ -1,4 +1,4 @@
-//! Rules that hold in every run, whatever fails: one file each. The first that is broken ends the run.
+//! Invariants that must hold in every run, whatever fails, one per file. The first violation ends the run.
 
 pub(crate) mod copies;
 pub(crate) mod deliveries;
@@ -16,17 +16,17 @@ use parking_lot::Mutex;
 
 use crate::time::now;
 
-/// A rule's answer: what breaks it, if anything does.
+/// The result of a check. The error describes the violation.
 pub(crate) type Held = Result<(), String>;
 
-/// Steps of the run, as a number and, if somebody reads them, as lines.
+/// The steps of the run, as a hash and optionally as text.
 #[derive(Debug, Default)]
 struct Trace {
     hasher: DefaultHasher,
     lines: Option<Vec<String>>,
 }
 
-/// All rules, and the trace that shows how one was broken.
+/// All invariants, and the trace that shows how one was violated.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     pub(crate) leaders: Mutex<leaders::Leaders>,
@@ -42,14 +42,14 @@ pub(crate) struct Checks {
 }
 
 impl Checks {
-    /// Rules for a run; with `keeps_lines` its trace can be read.
+    /// Creates the checks of a run. With `keeps_lines` the text of the trace is kept.
     pub(crate) fn new(keeps_lines: bool) -> Self {
         let checks = Self::default();
         checks.trace.lock().lines = keeps_lines.then(Vec::new);
         checks
     }
 
-    /// Takes note of a rule's answer.
+    /// Records the result of a check.
     pub(crate) fn hold(&self, held: Held) {
         if let Err(why) = held {
             self.note(format_args!("BROKEN: {why}"));
@@ -58,7 +58,7 @@ impl Checks {
         }
     }
 
-    /// The same for a rule on the content of a stream, unless that is forfeited.
+    /// Records the result of a check on a stream's content, unless the stream is forfeited.
     pub(crate) fn hold_for(&self, stream: u64, held: Held) {
         if held.is_err() && !self.is_forfeited(stream) {
             self.hold(held);
@@ -70,7 +70,7 @@ impl Checks {
         self.copies.lock().forfeited.contains(&stream)
     }
 
-    /// Whether the run can end: a rule is broken.
+    /// Whether an invariant was violated, so that the run can end.
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
     }
@@ -90,7 +90,7 @@ impl Checks {
         }
     }
 
-    /// A number that equal runs share.
+    /// A hash of the trace, which is the same for identical runs.
     pub(crate) fn fingerprint(&self) -> u64 {
         self.trace.lock().hasher.finish()
     }

@@ -1,5 +1,5 @@
-//! A member gives one vote a term, and never forgets one that it has told. Source: Raft, figure 2, `votedFor` on stable storage; openraft,
-//! `RaftLogStorage::save_vote`.
+//! A member votes once per term, and never forgets a vote that was reported as durable. Source: Raft, figure 2,
+//! `votedFor` on stable storage; openraft, `RaftLogStorage::save_vote`.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(crate) struct Votes {
 }
 
 impl Votes {
-    /// Notes that `member` learns that `vote` is durable, and may send it.
+    /// Records that `member` learns that `vote` is durable, and may send it.
     pub(crate) fn told(&mut self, member: Member, vote: Vote) -> Held {
         self.told.insert(member, vote);
         if vote.committed {
@@ -55,21 +55,22 @@ impl Votes {
         ))
     }
 
-    /// Notes that a server has lost its disk, and knows it. Its votes for other candidates still bind it. Its votes for
-    /// itself are dropped, since no other server may have seen them; the one-leader-per-term check covers elections that it won.
+    /// Records that a server has lost its disk, and knows it. Its votes for other candidates still bind it. Its votes
+    /// for itself are dropped, since no other server may have seen them; the one-leader-per-term check covers elections
+    /// that it won.
     pub(crate) fn lost(&mut self, server: ServerId) {
         self.told.retain(|(_, other), _| *other != server);
         self.given
             .retain(|((_, voter), _), candidate| (*voter, *candidate) != (server, server));
     }
 
-    /// Notes that a server has got an older disk, and does not know it.
+    /// Records that a server's disk was restored from a backup without its knowledge.
     pub(crate) fn rolled_back(&mut self, server: ServerId) {
         self.lost(server);
         self.given.retain(|((_, other), _), _| *other != server);
     }
 
-    /// The member is gone for good.
+    /// Forgets a member whose replica was removed.
     pub(crate) fn forget(&mut self, member: Member) {
         self.told.remove(&member);
         self.given.retain(|(other, _), _| *other != member);

@@ -1,4 +1,5 @@
-//! The groups and imported streams that a server stores. The server's own catalog is not simulated: this one is durable at once.
+//! The groups and imported streams that a server stores. The server's real catalog is not simulated; this one is
+//! durable immediately.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +19,7 @@ use crate::streams::{ACCOUNT, Spec, names};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Catalog {
-    /// The store's number for each group, with the id and creation time of its stream.
+    /// The store's local id for each group, with the id and creation time of its stream.
     groups: BTreeMap<u64, (GroupId, u64, GoTime)>,
     /// The last synced entry of each group.
     durable: BTreeMap<u64, Position>,
@@ -29,7 +30,7 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    /// The journal still has entries of removed groups, which would keep its files for ever.
+    /// Releases the journal entries of removed groups, which would otherwise pin its files forever.
     pub(super) fn release_removed(&self, store: &Store) {
         self.removed.iter().for_each(|id| store.remove_group(*id));
     }
@@ -55,7 +56,7 @@ impl ServerDisk {
             .collect()
     }
 
-    /// Groups of the consumers of `stream` with a log.
+    /// The consumer groups of `stream` that have a log on this disk.
     pub(crate) fn consumer_logs(&self, stream: u64) -> Vec<u64> {
         self.state
             .lock()

@@ -1,4 +1,4 @@
-//! A member's log as raft sees it: writes take their time, and are checked.
+//! A member's log as raft sees it, with simulated latency and invariant checks on each write.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use natterjack_store::LogIndex;
 use super::ServerDisk;
 use crate::mutants::has;
 
-/// Names a group for the checks.
+/// Identifies a group for the checks.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Identity {
     pub(crate) group: u64,
-    /// The same, unique among all bootstraps.
+    /// A key for the group that is unique across bootstraps.
     pub(crate) key: u64,
     pub(crate) stream: u64,
 }
@@ -31,7 +31,6 @@ impl ServerDisk {
     }
 }
 
-/// A member's log, with a disk behind it that takes its time.
 struct Written {
     identity: Identity,
     log: Arc<JournalLog>,

@@ -1,4 +1,4 @@
-//! The operator's work on disks. It may destroy the last copy of a stream, but never that of the meta state.
+//! Operator actions on disks. They may destroy the last copy of a stream, but never that of the meta state.
 
 use std::time::Duration;
 
@@ -58,14 +58,16 @@ pub(crate) fn may_lose_disk(world: &World, id: ServerId) -> bool {
     have_all_joined(world) && is_expendable(world, id)
 }
 
-/// A consumer's own group has two members, and no recovery from a lost server but to continue from its last summary.
+/// Allows redeliveries by consumers with their own group. Such a group has two members, and after losing a server it
+/// can only continue from its last summary.
 pub(super) fn allow_repeats(world: &World) {
     for spec in world.streams() {
         world.checks().deliveries.lock().allow_repeats(spec.id, OWN_GROUP);
     }
 }
 
-/// Stops a server and replaces its disk. Mostly the operator notices if that has the last copy of a stream, and keeps it.
+/// Stops a server and replaces its disk. If the disk has the last copy of a stream, the operator usually notices and
+/// keeps it.
 fn replace_disk(world: &World, id: ServerId, image: Image) -> bool {
     let only_here = world.only_on(id);
     if !only_here.is_empty() && chance(80) {
@@ -104,16 +106,17 @@ pub(super) fn back_up(world: &World, id: ServerId) -> Option<Image> {
     (is_shared && may_lose_disk(world, id)).then(|| world.disk(id).image())
 }
 
-/// Ends all faults, and returns whether the cluster has come to rest.
+/// Ends all faults, and returns whether the cluster has converged.
 async fn settle(world: &World, outages: &mut Outages) -> bool {
     outages.end(world).await;
     clean_up(world).await;
-    // Requests and slow writes may still be under way.
+    // Requests and slow writes may still be in flight.
     pass(ms(4_000)).await;
     world.until(SETTLE_TIMEOUT, || is_settled(world).is_ok()).await
 }
 
-/// Puts an old disk back. Its server cannot know what it has forgotten, so this is safe only while all others are healthy.
+/// Restores a disk from a backup. The server cannot know what it has forgotten, so this is safe only while all other
+/// servers are healthy.
 pub(super) async fn restore(world: &World, outages: &mut Outages, id: ServerId, image: Image) {
     if world.machine(id).is_destroyed || !settle(world, outages).await || !may_lose_disk(world, id) {
         return;
@@ -126,8 +129,8 @@ pub(super) async fn restore(world: &World, outages: &mut Outages, id: ServerId, 
     settle(world, outages).await;
 }
 
-/// Starts a majority on empty disks, where it bootstraps a second cluster with streams of its own. The others join later with their
-/// old disks, and in the end all get theirs back.
+/// Starts a majority on empty disks, where it bootstraps a second cluster with streams of its own. The other servers
+/// join later with their old disks, and finally all servers get their original disks back.
 pub(super) async fn wrong_volumes(world: &World, outages: &mut Outages) {
     let ids = world.ids();
     if ids.len() < 3 || !settle(world, outages).await || !have_all_joined(world) {

@@ -30,16 +30,16 @@ enum Action {
     RemovePeer,
     Evacuate,
     Remove,
-    /// Remove a server that is down, and start it again after its streams have gone on.
+    /// Remove a server that is down, and restart it after its streams have continued without it.
     GiveUp,
     Add,
     Wipe,
     Destroy,
     /// Destroy, remove and add.
     Replace,
-    /// Take a backup of a disk, or put the last one back.
+    /// Back up a disk, or restore a backup.
     Restore,
-    /// Remove the destroyed servers, with a rescue if need be.
+    /// Remove the destroyed servers, with a rescue if necessary.
     CleanUp,
     /// Start most servers on empty disks for a while.
     WrongVolumes,
@@ -64,7 +64,7 @@ const ALL: [Action; 14] = [
 
 pub(crate) struct Operator {
     actions: Vec<Action>,
-    /// The operator's part of all events, percent.
+    /// Percentage of all events that are operator actions.
     share: u64,
     backups: BTreeMap<ServerId, Image>,
     has_imported: bool,
@@ -80,7 +80,7 @@ impl Operator {
         }
     }
 
-    /// Sets up five servers, and seldom does more than move a stream or replace a disk.
+    /// Sets up five servers, and an operator who only occasionally moves a stream or wipes a disk.
     pub(crate) fn calm(world: &World) -> Self {
         (0..5).for_each(|_| _ = world.add(CLUSTERS[0]));
         Self::new(
@@ -132,7 +132,7 @@ impl Operator {
         }
     }
 
-    /// Imports the streams that come that way, once.
+    /// Imports the streams that are marked for import, once per run.
     pub(crate) async fn import(&mut self, world: &World) {
         if !std::mem::replace(&mut self.has_imported, true) {
             for spec in world.streams().iter().filter(|spec| spec.is_imported) {
@@ -142,14 +142,14 @@ impl Operator {
     }
 
     pub(crate) async fn act(&mut self, world: &World, outages: &mut Outages) {
-        // Nobody can choose the intact copy before a damage is found.
+        // Wait while there is undetected damage, since recovery could not choose the intact copy.
         let Some(&action) = any(&self.actions).filter(|_| outages.damaged(world).is_none()) else {
             return;
         };
         if chance(20) {
             self.import(world).await;
         }
-        // Mostly a server that has, or is about to get, a stream.
+        // Usually pick a server that has, or is about to get, a stream.
         let assigned = any(world.streams())
             .and_then(|spec| world.assigned(spec))
             .filter(|_| chance(60));

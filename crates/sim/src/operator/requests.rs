@@ -1,4 +1,4 @@
-//! The operator's requests. Each runs on the meta leader beside everything else, and ends with that server.
+//! The operator's API requests. Each runs as a task on the meta leader, and is aborted if that server stops.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn request<F: Future<Output: Debug> + Send + 'static>(
     });
 }
 
-/// Creates a stream with as many of its replicas as a cluster has servers.
+/// Creates a stream, with fewer replicas if the cluster has too few servers.
 pub(crate) async fn create_stream(world: &World, spec: &Spec) -> Option<u64> {
     let (leader, mut config) = (world.meta_leader()?, spec.config());
     let cluster = world.machine(world.any_server()).cluster;

@@ -30,7 +30,7 @@ pub(super) struct Groups {
     drivers: BTreeMap<GroupKey, Option<ConsumerDriver<SimRuntime>>>,
     is_stale: bool,
     is_swept: bool,
-    /// When each group was first seen to have a server that its stream leaves.
+    /// When each group was first seen to include a server that is leaving its stream.
     leaving: BTreeMap<GroupKey, Duration>,
 }
 
@@ -188,7 +188,7 @@ impl Site {
         self.out.progress.stream = self.driver.applied().0;
     }
 
-    /// Carries out the work of the groups.
+    /// Performs the pending actions of the consumer groups.
     pub(super) fn run_groups(&mut self, now: Now) {
         self.note_progress(0);
         for act in self
@@ -288,7 +288,7 @@ impl Site {
         }
     }
 
-    /// Removes the logs of groups that ended before the start.
+    /// Removes the logs of groups that ended before this server started.
     fn sweep_logs(&mut self) {
         if self.groups.is_stale
             || self.driver.member().doubts()

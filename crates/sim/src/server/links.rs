@@ -1,4 +1,4 @@
-//! One run of a server's process, and its links to the others: heartbeats, calls between raft members, and elections.
+//! One incarnation of a server's process, and its links to other servers: heartbeats, raft calls and elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -173,7 +173,7 @@ impl Links {
         })
     }
 
-    /// Carries a call to server `to` and its reply back.
+    /// Delivers a call to server `to`, and returns its reply.
     pub(super) async fn call<F: Future<Output = io::Result<Bytes>> + Send>(
         &self,
         to: ServerId,
@@ -202,7 +202,7 @@ impl Links {
         self.state.lock().beat.cluster_id
     }
 
-    /// Takes the heartbeats of the servers in reach.
+    /// Receives the heartbeats of all reachable servers.
     pub(super) fn hear(&self) {
         for id in self
             .world
@@ -230,7 +230,8 @@ impl Links {
         }
     }
 
-    /// Runs the heartbeats and elections of all groups. With `asks`, members that may have missed a commit ask their leader.
+    /// Runs the heartbeats and elections of all groups. With `may_request_heartbeats`, members that may have missed a
+    /// commit ask their leader for a heartbeat.
     pub(super) fn run_elections(&self, asks: bool) {
         let mut leads = Vec::new();
         for (group, seat) in &mut *self.seats.lock() {

@@ -1,4 +1,4 @@
-//! A running server: the surroundings that the control plane gets in place of the real server's tasks and sockets.
+//! A simulated server: the environment that the control plane gets in place of the real server's tasks and sockets.
 
 mod consumers;
 mod links;
@@ -96,7 +96,7 @@ impl Server {
             .cloned()
     }
 
-    /// Takes a `META.RESCUE` request.
+    /// Handles a `META.RESCUE` request.
     pub(crate) fn rescue(&self) {
         let status = self.meta.status();
         if (status.doubts || status.members.is_voter(self.me())) && self.links.needs_rescue() {

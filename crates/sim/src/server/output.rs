@@ -1,4 +1,4 @@
-//! The messages that a replica sends to clients, checked on their way out.
+//! The messages that a replica sends to clients, which are checked as they are sent.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::time::random;
 #[derive(Debug)]
 pub(crate) struct Letter {
     pub(crate) to: String,
-    /// The ack subject, of a delivery.
+    /// The ack subject, if this is a delivery.
     pub(crate) reply: Option<String>,
     pub(crate) payload: String,
 }
@@ -23,7 +23,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Letters on their way out.
+/// Collects a replica's outgoing messages.
 pub(crate) struct Out {
     pub(super) stream: u64,
     pub(super) progress: Progress,
@@ -57,7 +57,7 @@ impl Effects for Out {
 
     fn send(&mut self, to: &[u8], _reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed {
         let to = text(to);
-        // `acked.<consumer>.<sequence>` is where clients ask for acknowledgements to be confirmed.
+        // Clients request ack confirmations on `acked.<consumer>.<sequence>`.
         let mut tokens = to.split('.');
         if let (Some("acked"), Some(name), Some(Ok(seq))) =
             (tokens.next(), tokens.next(), tokens.next().map(str::parse))

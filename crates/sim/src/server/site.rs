@@ -30,9 +30,9 @@ use crate::faults::has_absences;
 use crate::streams::{ACCOUNT, id_of, names};
 use crate::time::{self, chance, ms, random};
 
-/// The store gets its upkeep this often.
+/// Interval of the store's maintenance.
 const UPKEEP: Duration = ms(250);
-/// Messages consumers may deliver in one round.
+/// Maximum number of deliveries in one round.
 const ROUND_MESSAGES: usize = 1024;
 /// States are compared at each entry whose index is a multiple of this.
 const COMPARED: u64 = 16;
@@ -134,7 +134,7 @@ impl Handle {
             forms,
             ..
         } = load(links, opening, identity)?;
-        // unbounded: a member waits while its driver has much to apply.
+        // unbounded: a member pauses while its driver has much to apply.
         let (sender, mut calls) = unbounded_channel();
         let (inbox, events) = (Inbox(sender.clone()), Inbox(sender));
         let sink: Sink = Arc::new(move |event| events.call(|site, now| site.on_event(event, now)));
@@ -276,7 +276,7 @@ impl LocalReplica<SimRuntime> for Handle {
 }
 
 impl Site {
-    /// The term that it leads in.
+    /// The term in which this replica is the leader.
     pub(crate) const fn term(&self) -> Option<u64> {
         self.driver.replica.leads()
     }
@@ -346,7 +346,7 @@ impl Site {
         }
     }
 
-    /// No stream ever has a message of another one.
+    /// Checks that the stream has no message of another stream.
     fn check_subject(&self, subject: &[u8]) {
         let stream = self.identity.stream;
         if !subject.starts_with(format!("s{stream}.").as_bytes()) {
@@ -380,18 +380,18 @@ impl Site {
         }
     }
 
-    /// Does the store's upkeep, and makes a checkpoint when the store wants one.
+    /// Runs the store's maintenance, and makes a checkpoint if the store asks for one.
     fn upkeep(&mut self, now: Now) {
         self.upkeep_at = time::now() + UPKEEP;
         let upkeep = self.group.store().upkeep(now.wall_ns);
         self.driver.purge_log(&mut self.group);
-        // Checkpoints are frequent, so that a server which is away for seconds lacks entries that others have dropped.
+        // Frequent checkpoints make a server that is down for seconds need entries which its peers have purged.
         if upkeep.wants_checkpoint || has_absences() && chance(25) {
             self.checkpoint();
         }
     }
 
-    /// Makes the last writes before a power cut, which may interrupt them.
+    /// Issues the last writes before a power cut, which may interrupt them.
     pub(crate) fn write_last(&mut self, now: Now) {
         self.upkeep(now);
         if random(2) == 0 {

@@ -15,7 +15,7 @@ fn leaderless() -> Status {
     }
 }
 
-/// All servers, heard at `at`; none leads.
+/// The liveness of three servers, all last seen at `at`. None claims the leadership.
 fn heard(at: Duration) -> BTreeMap<ServerId, Heard> {
     let heard = Heard {
         at,
@@ -48,7 +48,7 @@ fn slow_rounds_are_no_suspension() {
     );
 }
 
-/// Times at which a member starts elections between `from` and `to`, milliseconds.
+/// Returns the times between `from` and `to` at which the member starts an election, in milliseconds.
 fn elects(elections: &mut Elections, status: &Status, from: u64, to: u64) -> Vec<u64> {
     let rounds = (from..to).step_by(50);
     rounds

@@ -1,4 +1,5 @@
-//! A log on a simulated disk: writes can be read at once and are durable later, in one queue. A power cut leaves what is durable.
+//! A log on a simulated disk. Writes are readable immediately and become durable later, in order. A power cut keeps
+//! only durable writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -64,9 +65,9 @@ struct State {
     durable: Image,
     queue: VecDeque<(Write, Option<Done>)>,
     is_syncing: bool,
-    /// Counts power cuts: a round that was under way in an earlier life never ends.
+    /// Incremented by each power cut. A sync from an earlier generation never completes.
     life: u64,
-    /// A round takes so long; at random when this is not set.
+    /// Duration of a sync, or `None` for a random one.
     takes: Option<Duration>,
 }
 
@@ -74,7 +75,7 @@ struct State {
 #[derive(Clone, Default)]
 pub(super) struct SimLog {
     state: Arc<Mutex<State>>,
-    /// Votes go to a file of their own: the mistake the queue is there to prevent.
+    /// Makes votes durable ahead of earlier appends: the bug that the single write queue prevents.
     vote_overtakes: bool,
 }
 
@@ -85,7 +86,7 @@ impl std::fmt::Debug for SimLog {
 }
 
 impl SimLog {
-    /// Everything on the disk is gone. With `is_noticed` the member knows that it may have been there before.
+    /// Erases the disk. With `is_noticed` the member restarts as recovering.
     pub(super) fn lose(&self, is_noticed: bool) {
         let mut state = self.state.lock();
         let doubts = is_noticed;
@@ -209,7 +210,7 @@ impl LogStorage for SimLog {
     }
 
     fn cut(&self, from: LogIndex) {
-        // In memory only, as the journal does: what a crash brings back is cut off again.
+        // In memory only, as in the journal. Entries that reappear after a crash are truncated again.
         self.state.lock().now.take(&Write::Cut(from));
     }
 

@@ -1,10 +1,11 @@
-//! Faults that lose data or stop a group when a rule of the design is missing, each written out, and random ones by seed.
+//! Scripted faults that would lose data or stall a group if a rule of the design were missing, and seeded random
+//! faults.
 
 use super::world::Disk;
 use super::*;
 
-/// Runs the scenario in which a vote must not overtake appends: gives whether a publish was acknowledged that only the leader
-/// had on disk.
+/// Runs the scenario in which a vote must not overtake appends. Returns whether a publish was acknowledged while only
+/// the leader had it on disk.
 pub(super) fn acknowledged_early<D: Disk>(vote_overtakes: bool) -> bool {
     SimRuntime::with_seed(1).block_on(async move {
         let world = World::<Words<D>>::new(ALL, vote_overtakes);
@@ -18,7 +19,7 @@ pub(super) fn acknowledged_early<D: Disk>(vote_overtakes: bool) -> bool {
         }
         let answer = world.publish(leader, b"two").unwrap();
         pass(ms(700)).await;
-        // A follower that does not hear the leader any more asks the other for its vote.
+        // A follower that has lost contact with the leader asks the other follower for its vote.
         world.cut(leader, three);
         pass(ms(800)).await;
         world.member(three).unwrap().act(Act::Elect { pre: false });
@@ -43,8 +44,8 @@ fn votes_wait_for_the_appends_before_them() {
     );
 }
 
-/// A follower loses its disk after it acknowledged a message that the third server never got. Gives whether the message is there when
-/// these two have gone on without the leader, or had to wait for it.
+/// A follower loses its disk after acknowledging a message that the third server never received. Returns whether the
+/// message survives when these two servers are left without the leader for a while.
 fn outlives_a_lost_disk(is_noticed: bool) -> bool {
     SimRuntime::with_seed(1).block_on(async move {
         let world = World::<Words>::form(&ALL).await;
@@ -127,7 +128,7 @@ fn a_leader_without_quorum_refuses_and_goes_on() {
         world.agreed().await;
         let leader = world.leader().await;
         pass(ms(settings::ANSWER_TIMEOUT_MS)).await;
-        // Followers hear the leader; it does not hear them.
+        // The followers receive the leader's messages, but their responses are lost.
         for other in ALL.into_iter().filter(|id| *id != leader) {
             world.cut(other, leader);
         }
@@ -224,7 +225,8 @@ fn body_size(body: &EntryBody) -> usize {
     Body::Entry(body.clone()).size()
 }
 
-/// Power cuts, slow disks and cut networks under publishes, then healed: everything acknowledged is there, once, everywhere.
+/// Publishes under power cuts, slow disks and partitions. After healing, every acknowledged message must be on all
+/// servers.
 pub(super) async fn chaos<D: Disk>(seed: u64) {
     let world = World::<Words<D>>::form(&ALL).await;
     let mut acknowledged = BTreeSet::new();

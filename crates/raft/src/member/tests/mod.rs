@@ -1,4 +1,4 @@
-//! Members in one process, in virtual time: publishes, lost leaders, slow disks, cut networks.
+//! Tests of members in one process and in virtual time: publishes, leader failures, slow disks and partitions.
 
 mod disk;
 mod faults;
@@ -18,13 +18,13 @@ use tokio::sync::oneshot;
 use super::*;
 use world::{ALL, App, World, ms, pass};
 
-/// Keeps the applied entries, in order. Has no checkpoints: a start applies the whole log again.
+/// A driver that records the applied entries in order. It has no checkpoints, so a restart applies the whole log again.
 struct Words<D = disk::SimLog> {
     applied: Vec<(LogIndex, EntryBody)>,
     leads: Option<u64>,
     proposals: u64,
     waiting: BTreeMap<Flight, oneshot::Sender<Result<LogIndex, Refusal>>>,
-    /// Applies nothing while this is set.
+    /// While set, the driver does not report entries as applied.
     is_stuck: bool,
     disk: PhantomData<D>,
 }
@@ -102,7 +102,7 @@ impl<D: world::Disk> World<Words<D>> {
         })?
     }
 
-    /// Publishes through the leader, again and again until an entry is committed.
+    /// Publishes through the leader, retrying until the entry is committed.
     async fn publish_until_taken(&self, payload: &[u8]) -> LogIndex {
         loop {
             let leader = self.leader().await;
@@ -120,7 +120,7 @@ impl<D: world::Disk> World<Words<D>> {
             .unwrap_or_default()
     }
 
-    /// Waits until all servers have applied the same, and gives it.
+    /// Waits until all servers have applied the same entries, and returns those.
     async fn agreed(&self) -> Vec<(LogIndex, EntryBody)> {
         let last = self.publish_until_taken(b"last").await;
         let has_last = |id| self.applied(id).iter().any(|(at, _)| *at == last);

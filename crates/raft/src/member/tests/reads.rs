@@ -1,10 +1,10 @@
-//! Leaders and followers know when their state may be old.
+//! Tests that leaders and followers know when their state may be stale.
 
 use super::*;
 
 #[test]
 fn a_restarted_follower_hears_of_no_commit_from_before_its_absence() {
-    // openraft waits between attempts to reach a member, so the moment of the return matters.
+    // openraft backs off between attempts to reach a member, so the timing of the restart matters.
     for away_ms in (0..1000).step_by(50) {
         SimRuntime::with_seed(1).block_on(async move {
             let world = World::<Words>::form(&ALL).await;

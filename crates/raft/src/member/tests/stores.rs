@@ -1,4 +1,4 @@
-//! Members whose logs are in real stores, on simulated disks that lose power in the midst of a write.
+//! Tests of members whose logs are in real stores, on simulated disks that lose power in the middle of a write.
 
 use std::io;
 use std::ops::Range;
@@ -27,23 +27,23 @@ fn options() -> StoreOptions {
 
 struct State {
     disk: SimDisk,
-    /// While the power is on.
+    /// `None` while the power is off.
     store: Option<Store>,
-    /// Opened with its messages, and not asked for yet.
+    /// A log that was opened together with its messages, and not taken yet.
     log: Option<MemberLog>,
-    /// Counts power cuts: completions of an earlier life are ignored.
+    /// Incremented by each power cut. Completions from an earlier generation are ignored.
     life: u64,
     takes: Option<Duration>,
-    /// Something waits to be written; whether it is being written.
+    /// Whether writes are waiting for the next step of the store.
     waits: bool,
     is_writing: bool,
-    /// A single server wrote the log.
+    /// Whether the log was written by an unreplicated stream.
     is_alone: bool,
-    /// The file votes go to, for the mistake that the one queue is there to prevent.
+    /// If set, votes are stored here and overtake appends: the bug that the single write queue prevents.
     votes: Option<Option<Vote>>,
 }
 
-/// A disk with a store, and the power.
+/// A simulated disk with a store on it.
 #[derive(Clone)]
 pub(super) struct StoreDisk(Arc<Mutex<State>>);
 
@@ -54,7 +54,7 @@ impl fmt::Debug for StoreDisk {
 }
 
 impl StoreDisk {
-    /// The store, which a start opens.
+    /// Returns the store, and opens it if necessary.
     fn store(&self) -> Store {
         let mut state = self.0.lock();
         let disk = state.disk.clone();
@@ -62,7 +62,7 @@ impl StoreDisk {
         state.store.get_or_insert_with(open).clone()
     }
 
-    /// The messages of the replica.
+    /// Opens the replica's message store.
     fn open_stream(&self) -> Box<dyn MsgStore> {
         let store = self.store();
         let options = StreamOptions {
@@ -74,7 +74,7 @@ impl StoreDisk {
         messages
     }
 
-    /// Two messages of a server without replicas; with `is_saved` a checkpoint has the first.
+    /// Writes two messages as an unreplicated stream. With `is_saved` a checkpoint covers the first.
     fn write_alone(&self, is_saved: bool) {
         let store = self.store();
         let (group, mut messages) = store.create_stream(GROUP, &StreamOptions::default()).unwrap();
@@ -91,7 +91,7 @@ impl StoreDisk {
         (state.store, state.is_alone) = (None, true);
     }
 
-    /// Something was written: it is on disk after a while.
+    /// Schedules the pending writes to become durable after the disk's latency.
     fn write(&self) {
         let mut state = self.0.lock();
         state.waits = true;
@@ -120,7 +120,7 @@ impl StoreDisk {
         }
     }
 
-    /// Only members that run receive completions.
+    /// Wraps `done` so that it is dropped if the power is cut first.
     fn heard(&self, done: Done) -> Done {
         let (disk, life) = (self.clone(), self.0.lock().life);
         Box::new(move |outcome| {
@@ -174,7 +174,7 @@ impl Disk for StoreDisk {
             (state.is_writing, state.log) = (false, None);
             (store, state.disk.clone())
         };
-        // Somewhere in the midst of a round, of which nobody hears.
+        // Cut the power at a random operation of the next step. No completion of that step is delivered.
         let before = disk.operations();
         store.step();
         let during = (disk.operations() - before) as u64;
@@ -199,7 +199,7 @@ impl Disk for StoreDisk {
     }
 }
 
-/// The member's log, with a disk behind it that takes its time.
+/// A member's log with simulated disk latency.
 #[derive(Debug)]
 struct Written {
     log: Arc<JournalLog>,

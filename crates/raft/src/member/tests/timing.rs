@@ -1,4 +1,4 @@
-//! Slow disks and links, and the promises behind leases.
+//! Tests of slow disks, slow links and the guarantees of leases.
 
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 
@@ -17,7 +17,7 @@ impl World<Words> {
         }
     }
 
-    /// Waits for a leader whose driver serves.
+    /// Waits for a leader whose driver knows that it leads.
     async fn serving_leader(&self) -> (ServerId, Arc<Member<SimRuntime>>) {
         let serves = |id: &ServerId| self.member(*id).is_some_and(|member| member.status().serves);
         self.leader().await;
@@ -66,7 +66,7 @@ fn slow_disks_and_links_elect_leaders_and_refuse_nothing() {
             world.form_with(&ALL).await;
             let (leader, _) = world.serving_leader().await;
             world.publish_without_refusal(leader).await;
-            // Long enough for openraft to want a new answer of a quorum.
+            // Long enough for openraft to require a new acknowledgement from a quorum.
             pass(ms(settings::ANSWER_TIMEOUT_MS)).await;
             world.publish_without_refusal(leader).await;
             world.power_cut(leader).await;

@@ -1,5 +1,5 @@
-//! Servers with one member each, a network between them, faults. Everything runs on one thread in virtual time: the same seed
-//! gives the same run.
+//! A test cluster: servers with one member each, a network between them, and fault injection. Everything runs on one
+//! thread in virtual time, so a seed always produces the same run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,7 +23,7 @@ pub(super) const fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// Lets virtual time pass.
+/// Sleeps in virtual time.
 pub(super) async fn pass(time: Duration) {
     let _elapsed = SimRuntime::timeout(time, std::future::pending::<()>()).await;
 }
@@ -38,13 +38,14 @@ pub(super) fn random(below: u64) -> u64 {
 
 /// Disk of a server. It outlives the server.
 pub(super) trait Disk: Clone + Send + Sync + 'static {
-    /// An empty one. With `vote_overtakes` votes go to a file of their own: the mistake that the one queue is there to prevent.
+    /// Creates an empty disk. With `vote_overtakes`, votes become durable ahead of earlier appends: the bug that the
+    /// single write queue prevents.
     fn new(vote_overtakes: bool) -> Self;
 
-    /// The member's log, as it is found.
+    /// Opens the member's log.
     fn log(&self) -> Arc<dyn LogStorage>;
 
-    /// Where a group of `me` alone goes on that had no replicas so far.
+    /// The applied state from which a previously unreplicated log continues, with `me` as its only voter.
     fn mark(&self, _me: ServerId) -> Mark {
         Mark::default()
     }
@@ -52,23 +53,23 @@ pub(super) trait Disk: Clone + Send + Sync + 'static {
     /// Drops everything that is not durable.
     fn power_cut(&self);
 
-    /// A write takes so long from now on; at random when this is not set.
+    /// Sets the duration of a write, or `None` for a random one.
     fn set_takes(&self, takes: Option<Duration>);
 
-    /// Entries that a power cut would leave.
+    /// The entries that would survive a power cut.
     fn durable(&self) -> Vec<Body>;
 }
 
-/// The application that a member drives.
+/// The driver of a member.
 pub(super) trait App: Send + 'static {
     type Disk: Disk;
 
-    /// As it was at its last checkpoint, with how far it had applied its log then.
+    /// Restores the driver from its last checkpoint, and returns it with its applied state.
     fn start(me: ServerId, disk: &Self::Disk) -> (Self, Mark)
     where
         Self: Sized;
 
-    /// Takes one event in.
+    /// Handles one event.
     fn event(&mut self, event: Event, member: &Member<SimRuntime>);
 }
 
@@ -91,7 +92,7 @@ struct Shared<A: App> {
     incarnations: Mutex<BTreeMap<ServerId, u64>>,
     disks: BTreeMap<ServerId, A::Disk>,
     cut: Mutex<BTreeSet<(ServerId, ServerId)>>,
-    /// Time that each message takes beyond the usual.
+    /// Additional one-way latency of each message.
     distance: Mutex<Duration>,
 }
 
@@ -103,7 +104,7 @@ impl<A: App> Clone for World<A> {
     }
 }
 
-/// The way from one server to the others.
+/// The transport of one server.
 struct Wire<A: App> {
     from: ServerId,
     world: World<A>,
@@ -123,7 +124,7 @@ impl<A: App> Wire<A> {
         let distance = *self.world.0.distance.lock();
         pass(distance + Duration::from_micros(100 + random(1400))).await;
         if self.world.is_cut(from, to) {
-            // As if it were on its way for ever, until the transport gives up.
+            // The message is dropped, and the call times out.
             pass(ms(300)).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
@@ -180,7 +181,7 @@ impl<A: App> World<A> {
         self.0.servers.lock().get(&id).map(|s| Arc::clone(&s.member))
     }
 
-    /// Lets `look` see the state of a server that runs.
+    /// Calls `access` with the driver and the member of a running server.
     pub(super) fn with<T>(
         &self,
         id: ServerId,
@@ -193,7 +194,7 @@ impl<A: App> World<A> {
 
     pub(super) async fn start(&self, id: ServerId) {
         let (app, mark) = A::start(id, self.disk(id));
-        // unbounded: an inbox only queues, and the member waits while its driver has much to apply.
+        // unbounded: an inbox only queues, and the member pauses while its driver has much to apply.
         let (sender, mut inbox) = unbounded_channel();
         let tell = Box::new(move |event| drop(sender.send(event)));
         let wire = Wire {
@@ -227,17 +228,17 @@ impl<A: App> World<A> {
         drop(SimRuntime::spawn(self.clone().schedule(id)));
     }
 
-    /// The server is gone, and what its disk had not written.
+    /// Stops the server, and discards its unsynced writes.
     pub(super) async fn power_cut(&self, id: ServerId) {
         let server = self.0.servers.lock().remove(&id);
         let Some(server) = server else { return };
         self.disk(id).power_cut();
         server.member.stop().await;
-        // Writes that were still on their way out never happened.
+        // Also discard what the member wrote while it stopped.
         self.disk(id).power_cut();
     }
 
-    /// Power goes everywhere, and is back at once.
+    /// Cuts the power of all servers, and restarts them immediately.
     pub(super) async fn power_cut_all(&self) {
         for id in self.0.disks.keys() {
             self.power_cut(*id).await;
@@ -247,14 +248,14 @@ impl<A: App> World<A> {
         }
     }
 
-    /// Nothing passes between `id` and the others.
+    /// Partitions `id` from all other servers.
     pub(super) fn isolate(&self, id: ServerId) {
         let others = self.0.disks.keys().filter(|other| **other != id);
         let mut cut = self.0.cut.lock();
         cut.extend(others.flat_map(|other| [(id, *other), (*other, id)]));
     }
 
-    /// Nothing passes from `from` to `to`.
+    /// Drops all messages from `from` to `to`.
     pub(super) fn cut(&self, from: ServerId, to: ServerId) {
         self.0.cut.lock().insert((from, to));
     }
@@ -273,7 +274,7 @@ impl<A: App> World<A> {
         self.0.cut.lock().contains(&(from, to))
     }
 
-    /// The member that leads with the highest term, waited for.
+    /// Waits for a leader, and returns the one with the highest term.
     pub(super) async fn leader(&self) -> ServerId {
         let end = now() + ms(20_000);
         while now() < end {
@@ -296,7 +297,7 @@ impl<A: App> World<A> {
         }
     }
 
-    /// Heartbeats and elections of one server's member.
+    /// Runs the heartbeats and elections of one server's member.
     async fn schedule(self, me: ServerId) {
         let mut elections = Elections::new(me, 0);
         let life = self.0.incarnations.lock()[&me];

@@ -1,4 +1,4 @@
-//! Writes the log's first lines. Lines that tools read keep nats-server's form.
+//! The start-up banner in the log. Lines that tools parse keep nats-server's format.
 
 use std::path::Path;
 
@@ -14,10 +14,10 @@ use natterjack_subject::names::name_hash;
 use crate::jetstream::JetStream;
 use crate::server::Server;
 
-/// Largest payload that nobody is warned of.
+/// A `max_payload` above this causes a warning.
 const PAYLOAD_BYTES_WISE: usize = 8 * 1024 * 1024;
 
-/// The first lines.
+/// Logs the server's version, identity and configuration warnings.
 pub(crate) fn server(server: &Server) {
     tracing::info!("Starting nats-server");
     tracing::info!("  Version:  {NATS_SERVER_VERSION}");
@@ -84,7 +84,7 @@ fn operators(server: &Server) {
     }
 }
 
-/// Whether clients use TLS.
+/// Logs whether TLS is required or available for clients.
 pub(crate) fn encryption(server: &Server) {
     let live = server.live.load();
     let Some(endpoint) = live.endpoint() else {
@@ -111,7 +111,7 @@ fn has_plaintext_password(options: &Options) -> bool {
     passwords.any(|password| !password.is_empty() && !is_bcrypt(password))
 }
 
-/// A number with its thousands apart.
+/// Formats a number with thousands separators.
 pub(crate) fn count(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
@@ -124,7 +124,7 @@ pub(crate) fn count(n: u64) -> String {
     out
 }
 
-/// Logs JetStream's limits and folder.
+/// Logs JetStream's limits and store directory.
 pub(crate) fn jetstream(jetstream: &JetStream) {
     let options = &jetstream.host.options().jetstream;
     tracing::info!("---------------- JETSTREAM ----------------");
@@ -149,7 +149,8 @@ pub(crate) fn jetstream(jetstream: &JetStream) {
     warn_of_foreign_data(&jetstream.folder);
 }
 
-/// Data of another server in the same folder is left alone, which nobody should find out by missing it.
+/// Warns if the store directory holds nats-server data. That data is ignored, which would otherwise look like data
+/// loss.
 fn warn_of_foreign_data(folder: &Path) {
     let Ok(entries) = std::fs::read_dir(folder) else {
         return;

@@ -1,5 +1,5 @@
-//! Requests to authorization services: sends them in the service's account and hands each answer to the login that waits for
-//! it. `natterjack_auth::jwt::callout` chooses the service and judges the answer.
+//! Auth callout requests: publishes them in the service's account, and passes each response to the login that waits for
+//! it. `natterjack_auth::jwt::callout` selects the service and validates the response.
 
 pub(crate) mod applicant;
 
@@ -19,13 +19,13 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 use crate::server::Server;
 
-/// Begins the subjects on which servers hear answers, as in nats-server.
+/// Prefix of the subjects on which servers receive responses, as in nats-server.
 pub(crate) const INBOX: &str = "$SYS._INBOX";
 
-/// Senders of answers, by reply subject.
+/// Response channels, by reply subject.
 type Waiting = HashMap<Box<[u8]>, Sender<Vec<u8>>>;
 
-/// Logins that wait for an answer in one account. Bounded by the number of connections.
+/// Logins that wait for a callout response in one account. Bounded by the number of connections.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     waiting: Mutex<Waiting>,
@@ -41,10 +41,9 @@ impl Service for Inbox {
     }
 }
 
-/// A question whose answer is awaited. Dropping it takes the question back.
+/// A callout request that waits for its response. Dropping it cancels the wait.
 #[derive(Debug)]
 pub(crate) struct Inquiry {
-    /// The question.
     pub(crate) question: Question,
     inbox: Arc<Inbox>,
     reply: Box<[u8]>,
@@ -59,7 +58,7 @@ impl Drop for Inquiry {
 }
 
 impl Inquiry {
-    /// Sends `request`, which asks `question`, to the service in `account`.
+    /// Publishes `request`, the encoded form of `question`, to the service in `account`.
     pub(crate) fn send(
         server: &Arc<Server>,
         account: &Arc<Account>,
@@ -99,7 +98,7 @@ impl Inquiry {
         }
     }
 
-    /// Waits for the answer; none comes in time from a service that is not there. May be called again where it was dropped.
+    /// Waits for the response. Returns `None` on timeout, which includes a service that is not running. Cancel-safe.
     pub(crate) async fn answer(&mut self) -> Option<Vec<u8>> {
         timeout_at(self.until, &mut self.answer).await.ok()?.ok()
     }

@@ -1,4 +1,4 @@
-//! Clocks and pauses. The only place of this crate that reads the wall clock.
+//! Clocks and delays. The only module of this crate that reads the wall clock.
 
 use std::future::pending;
 use std::sync::LazyLock;
@@ -13,14 +13,14 @@ use tokio::time::timeout;
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Monotonic nanoseconds since the process began to ask, plus a second so that 0 is always past.
+/// Monotonic nanoseconds since the first call, plus one second so that 0 is always in the past.
 pub(crate) fn mono() -> u64 {
     u64::try_from(START.elapsed().as_nanos())
         .unwrap_or(u64::MAX)
         .saturating_add(1_000_000_000)
 }
 
-/// Lets `time` pass; nothing ends the pause early.
+/// Waits for `time`.
 pub(crate) async fn pause(time: Duration) {
     let _elapsed = timeout(time, pending::<()>()).await;
 }
@@ -33,7 +33,7 @@ pub(crate) fn wall() -> GoTime {
     GoTime(i64::try_from(ns).unwrap_or(i64::MAX))
 }
 
-/// The time as HTTP writes it.
+/// The current time as an HTTP date.
 pub(crate) fn http_date() -> String {
     let now = Timestamp::from_second(unix_s()).unwrap_or_default();
     DateTimePrinter::new()
@@ -46,7 +46,7 @@ pub(crate) fn unix_s() -> i64 {
     wall().0 / 1_000_000_000
 }
 
-/// The second of the day on the clocks of a time zone such as `Europe/Berlin`; without a name, on those of this machine.
+/// The second of the day in a time zone such as `Europe/Berlin`. An empty name means the system's time zone.
 pub(crate) fn second_of_day(zone: &str) -> Option<u32> {
     let zone = match zone {
         "" | "Local" => TimeZone::system(),
@@ -57,7 +57,7 @@ pub(crate) fn second_of_day(zone: &str) -> Option<u32> {
     u32::try_from(seconds).ok()
 }
 
-/// Both clocks.
+/// The current wall clock and monotonic time.
 pub(crate) fn now() -> Now {
     Now {
         wall_ns: wall().0,

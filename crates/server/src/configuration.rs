@@ -1,4 +1,5 @@
-//! Reads the configuration file with its includes, and applies the flags over it. `natterjack-config` knows the keys.
+//! Reads the configuration file with its includes, and applies the command line flags on top. `natterjack-config`
+//! defines the keys.
 
 use std::io;
 
@@ -8,7 +9,7 @@ use natterjack_config::{Flags, Options, Settings};
 use crate::operator;
 use crate::run::err;
 
-/// The files and environment of this machine.
+/// Resolves includes and variables from the local file system and environment.
 struct Machine;
 
 impl Source for Machine {
@@ -23,7 +24,7 @@ impl Source for Machine {
     }
 }
 
-/// Why a file cannot be used, in Go's words.
+/// Formats a file error as Go does.
 pub(crate) fn file_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => "no such file or directory".to_owned(),
@@ -34,10 +35,10 @@ pub(crate) fn file_error(error: &io::Error) -> String {
     }
 }
 
-/// The content of a file.
+/// Reads a file.
 ///
 /// # Errors
-/// Why it cannot be read, in Go's words.
+/// The I/O error, formatted as Go does.
 pub(crate) fn read_bytes(path: &str) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| {
         let verb = match error.kind() {
@@ -52,10 +53,10 @@ fn read(path: &str) -> Result<String, String> {
     Ok(decode(&read_bytes(path)?))
 }
 
-/// Every option with its value and where that comes from.
+/// Lists every option with its value and the source of that value.
 ///
 /// # Errors
-/// Why the file cannot be read.
+/// The file cannot be read.
 pub(crate) fn explained(flags: &Flags) -> Result<String, String> {
     let file = flags.config.as_deref().unwrap_or_default();
     let text = if file.is_empty() {
@@ -66,18 +67,19 @@ pub(crate) fn explained(flags: &Flags) -> Result<String, String> {
     natterjack_config::explain(&text, file, &mut Machine, flags)
 }
 
-/// The options of flags over file over defaults: see [`settings`].
+/// Returns only the options of [`settings`].
 ///
 /// # Errors
-/// Everything that is wrong, one line each.
+/// All configuration errors, one per line.
 pub(crate) fn options(flags: &Flags, strict: bool) -> Result<Options, String> {
     settings(flags, strict).map(|settings| settings.options)
 }
 
-/// The same with the sections that connect the server to others. `strict` refuses deprecated keys, which are printed otherwise.
+/// Loads all settings: flags override the file, which overrides the defaults. With `strict`, deprecated keys are
+/// errors; otherwise they are printed as warnings.
 ///
 /// # Errors
-/// Everything that is wrong, one line each.
+/// All configuration errors, one per line.
 pub(crate) fn settings(flags: &Flags, strict: bool) -> Result<Settings, String> {
     let mut settings = Settings::default();
     if let Some(file) = &flags.config {

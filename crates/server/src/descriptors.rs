@@ -1,13 +1,13 @@
-//! File descriptors: the server takes as many as the system allows and keeps some back for the store, so that clients that
-//! connect and do nothing cannot starve it.
+//! File descriptor limits. The server raises its limit to the maximum and reserves some descriptors for the store, so
+//! that idle clients cannot starve it.
 
 use std::os::fd::RawFd;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// One in so many descriptors is not for clients.
+/// One in this many descriptors is reserved.
 const RESERVED_PART: u64 = 8;
-/// Descriptors kept back at least and at most.
+/// Minimum and maximum number of reserved descriptors.
 const RESERVED: std::ops::RangeInclusive<u64> = 16..=1024;
 
 /// Raises the soft limit to the hard one, as the Go runtime does for nats-server.
@@ -22,8 +22,8 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// The first descriptor that clients cannot have. The system gives the lowest free number, so whoever gets this one or a
-/// higher one came when all below were taken.
+/// The lowest reserved descriptor. The kernel assigns the lowest free number, so a socket gets this one or a higher one
+/// only when all lower ones are in use.
 pub(crate) fn first_reserved() -> RawFd {
     getrlimit(Resource::Nofile)
         .current

@@ -1,4 +1,4 @@
-//! Connections that have ended, for monitoring: the youngest, with what they listened to. Bounded in both.
+//! Recently closed connections and their subscriptions, for monitoring. Both are bounded.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,27 +6,25 @@ use std::sync::Arc;
 use crate::conn::Conn;
 use crate::router::sub::Sub;
 
-/// Subscriptions kept of all of them together.
+/// Maximum number of subscriptions kept for all closed connections together.
 const SUBS_MAX: usize = 100_000;
 
-/// A connection that has ended.
 #[derive(Debug)]
 pub(crate) struct Ended<C = Arc<Conn>, S = Arc<Sub>> {
-    /// The connection.
     pub(crate) conn: C,
-    /// How many subscriptions it had.
+    /// Number of subscriptions that the connection had.
     pub(crate) subscriptions: usize,
-    /// The subscriptions themselves; none once younger connections need the room.
+    /// Its subscriptions; dropped when newer connections need the space.
     pub(crate) subs: Vec<S>,
 }
 
-/// The youngest connections that have ended, oldest first.
+/// The most recently closed connections, oldest first.
 #[derive(Debug)]
 pub(crate) struct EndedConns<C = Arc<Conn>, S = Arc<Sub>> {
     list: VecDeque<Ended<C, S>>,
     /// Subscriptions held by `list`.
     held: usize,
-    /// How many of the oldest have given theirs up.
+    /// Number of entries at the front of `list` whose subscriptions were dropped.
     bare: usize,
 }
 
@@ -41,7 +39,7 @@ impl<C, S> Default for EndedConns<C, S> {
 }
 
 impl<C, S> EndedConns<C, S> {
-    /// Adds the youngest, and forgets the oldest beyond `most`.
+    /// Adds a connection, and drops the oldest ones beyond `max`.
     pub(crate) fn push(&mut self, conn: C, subs: Vec<S>, most: usize) {
         self.held += subs.len();
         self.list.push_back(Ended {
@@ -62,7 +60,7 @@ impl<C, S> EndedConns<C, S> {
         }
     }
 
-    /// All of them, oldest first.
+    /// Iterates oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Ended<C, S>> {
         self.list.iter()
     }

@@ -1,5 +1,5 @@
-//! Lame duck mode: clients learn that the server is about to stop, and are disconnected a few at a time, so that they do not
-//! overrun the other servers. After the last client the server ends.
+//! Lame duck mode: notifies clients that the server is about to stop, then disconnects them gradually so that they do
+//! not overload the other servers. The server exits after the last client.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,12 +12,12 @@ use crate::server::Server;
 use crate::shutdown::stop_jetstream;
 use crate::system;
 
-/// Between two closed connections at most.
+/// Maximum pause between closing two connections.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Between two closed connections at least: below, several are closed at once.
+/// Minimum pause; below it, connections are closed in batches.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// How `count` connections are spread over `span`: how many at a time, and how long between.
+/// Returns the batch size and the pause that spread `count` connections over `span`.
 fn pace(count: usize, span: Duration) -> (usize, Duration) {
     let pause = span / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
     if pause >= PAUSE_MIN {
@@ -27,7 +27,7 @@ fn pace(count: usize, span: Duration) -> (usize, Duration) {
     (count.div_ceil(pauses), PAUSE_MIN)
 }
 
-/// Tells clients and waits until they have gone or were sent away. New ones must not be let in any more.
+/// Notifies clients, and returns once all have left or were closed. The caller must have stopped accepting new ones.
 pub(crate) async fn send_away(server: &Arc<Server>) {
     tracing::info!("Entering lame duck mode, stop accepting new clients");
     server.lame_duck.store(true, Ordering::Release);
@@ -54,7 +54,7 @@ pub(crate) async fn send_away(server: &Arc<Server>) {
         for conn in some {
             conn.close(CloseReason::ServerShutdown);
         }
-        // Jitter keeps several servers with the same order from closing connections in step.
+        // Jitter prevents servers that entered lame duck mode together from closing connections in lockstep.
         let waited = pause.mul_f64(f64::midpoint(1.0, rand::random::<f64>()));
         if is_empty_by(server, Instant::now() + waited).await {
             return;
@@ -62,7 +62,7 @@ pub(crate) async fn send_away(server: &Arc<Server>) {
     }
 }
 
-/// Whether the last connection goes before `until`.
+/// Waits until no connection is left. Returns `false` if `deadline` passes first.
 async fn is_empty_by(server: &Server, until: Instant) -> bool {
     loop {
         let emptied = server.emptied.notified();
@@ -75,7 +75,7 @@ async fn is_empty_by(server: &Server, until: Instant) -> bool {
     }
 }
 
-/// Sends an INFO to every client that takes them.
+/// Sends the lame duck INFO to every client that accepts asynchronous INFO.
 fn tell(server: &Server) {
     for conn in server.connections() {
         if conn.informed.load(Ordering::Relaxed) {
@@ -84,7 +84,7 @@ fn tell(server: &Server) {
     }
 }
 
-/// Tells one client that it should go elsewhere.
+/// Sends one client an INFO with `ldm` set, which asks it to reconnect to another server.
 pub(crate) fn tell_one(server: &Server, conn: &Conn) {
     let mut info = server.info_for(conn, false);
     info.ldm = true;

@@ -1,4 +1,4 @@
-//! Listening ports, and the clients that come through them.
+//! TCP listeners, and the accept loop for clients.
 
 use std::io::{Error, ErrorKind, Result as IoResult};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -19,39 +19,38 @@ use crate::spawn::contained;
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 4096;
-/// Connections accepted in a row before others get a turn: clients that are logged in must not wait for a crowd of new ones.
+/// Connections accepted before the task yields, so that a burst of new connections does not delay existing clients.
 const STREAK_MAX: u32 = 8;
-/// First pause after a connection could not be accepted; each that follows is twice as long, up to the last.
+/// Initial backoff after a failed accept; it doubles up to `BACKOFF_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// An open port.
+/// A bound TCP listener.
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: TcpListener,
     /// Kind of connection, for the log.
     kind: &'static str,
-    /// Its address; an unspecified one is as it was configured, and stands for both families.
+    /// The local address. An unspecified address is kept as configured, and covers both IPv4 and IPv6.
     pub(crate) address: SocketAddr,
     pause: Duration,
-    /// Connections accepted since others had a turn.
+    /// Connections accepted since the task last yielded.
     streak: u32,
-    /// The first descriptor that clients cannot have, as of when one came near it last.
+    /// The lowest reserved descriptor; refreshed whenever an accepted socket reaches it.
     reserved: RawFd,
 }
 
 /// An accepted connection.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    /// Its socket.
     pub(crate) stream: TcpStream,
-    /// The other side; an IPv4 address is shown as one.
+    /// The remote address, with IPv4-mapped addresses converted to IPv4.
     pub(crate) address: SocketAddr,
-    /// Whether it holds a descriptor that is kept for the store.
+    /// Whether the socket uses a descriptor that is reserved for the store.
     pub(crate) is_surplus: bool,
 }
 
-/// Host and port as one text, as Go's `JoinHostPort`.
+/// Formats host and port like Go's `JoinHostPort`.
 pub(crate) fn join(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
@@ -60,10 +59,10 @@ pub(crate) fn join(host: &str, port: u16) -> String {
     }
 }
 
-/// Listens on `host` and `port` for connections of `kind`; -1 takes a free port.
+/// Listens on `host` and `port` for connections of `kind`. Port -1 picks a free port.
 ///
 /// # Errors
-/// A text for the log, as Go words it.
+/// A log message in Go's format.
 pub(crate) fn bind(kind: &'static str, host: &str, port: i32) -> Result<Listener, String> {
     if port < -1 || port > i32::from(u16::MAX) {
         return Err(format!("listen tcp: address {port}: invalid port"));
@@ -107,14 +106,14 @@ fn open(host: &str, port: i32) -> IoResult<TcpListener> {
     Err(missing)
 }
 
-/// Whether an error says that the machine does not have the address, or no address of the family.
+/// Whether the error means that the address, or its whole address family, is not available on this machine.
 fn is_missing(error: &Error) -> bool {
     error.kind() == ErrorKind::AddrNotAvailable
         || error.raw_os_error() == Some(Errno::AFNOSUPPORT.raw_os_error())
 }
 
-/// Addresses to try for `host`, in Go's order: an unspecified one of either family means both, and a name its IPv4
-/// addresses first.
+/// Addresses to try for `host`, in Go's order. An unspecified address of either family covers both; a name resolves to
+/// its IPv4 addresses first.
 fn addresses(host: &str, port: u16) -> IoResult<Vec<SocketAddr>> {
     let ips = match host.parse::<IpAddr>() {
         Ok(ip) if !ip.is_unspecified() => vec![ip],
@@ -136,7 +135,7 @@ fn open_one(address: SocketAddr) -> IoResult<TcpListener> {
     }
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // Accepted connections have it from here.
+    // Accepted sockets inherit this.
     socket.set_tcp_nodelay(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
@@ -144,8 +143,8 @@ fn open_one(address: SocketAddr) -> IoResult<TcpListener> {
 }
 
 impl Listener {
-    /// Waits for the next connection. When the system has no free descriptor, logs that once and pauses, instead of trying the
-    /// backlog again without end.
+    /// Waits for the next connection. After an error such as descriptor exhaustion, logs it and backs off instead of
+    /// spinning.
     pub(crate) async fn next(&mut self) -> Incoming {
         self.streak = (self.streak + 1) % STREAK_MAX;
         if self.streak == 0 {
@@ -168,20 +167,20 @@ impl Listener {
                         is_surplus,
                     };
                 }
-                // The client has gone again.
+                // The client disconnected before the accept.
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => self.pause(&error.to_string()).await,
             }
         }
     }
 
-    /// Waits after a connection that takes a descriptor of the store's.
+    /// Backs off after a connection has used a reserved descriptor.
     pub(crate) async fn pause_for_store(&mut self) {
         self.pause("too many open files: the rest is kept for the store")
             .await;
     }
 
-    /// Logs why no connection can be accepted, and waits, longer each time.
+    /// Logs the accept error and waits, with exponential backoff.
     async fn pause(&mut self, why: &str) {
         let (kind, ms) = (self.kind, self.pause.as_millis());
         tracing::error!("Temporary {kind} Accept Error({why}), sleeping {ms}ms");
@@ -190,7 +189,7 @@ impl Listener {
     }
 }
 
-/// Accepts clients until the server ends.
+/// Accepts clients until the task is aborted.
 pub(crate) async fn accept(server: Arc<Server>, mut listener: Listener) {
     loop {
         let incoming = listener.next().await;
@@ -202,7 +201,7 @@ pub(crate) async fn accept(server: Arc<Server>, mut listener: Listener) {
     }
 }
 
-/// Serves a client at `address`, unless there are enough already.
+/// Serves a client at `address`, unless a connection limit is reached.
 pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplus: bool) {
     let limits = &server.options.limits;
     let conn = Conn::new(
@@ -216,7 +215,7 @@ pub(crate) fn admit(server: &Arc<Server>, io: Io, address: SocketAddr, is_surplu
     serve_or_refuse(server, Arc::new(conn), is_surplus);
 }
 
-/// Serves `conn`, unless there are enough already.
+/// Serves `conn`, or rejects it if a connection limit is reached.
 pub(crate) fn serve_or_refuse(server: &Arc<Server>, conn: Arc<Conn>, is_surplus: bool) {
     if server.on_opened(&conn) && !is_surplus {
         let (owner, gone) = (Arc::clone(server), Arc::clone(&conn));

@@ -1,4 +1,5 @@
-//! Options and users in force, which may change while the server runs. Applies nothing by itself.
+//! The active configuration: an immutable snapshot of options and users, which a reload replaces. Also creates and
+//! updates the configured accounts.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,26 +15,25 @@ use crate::jetstream::domain::mappings;
 use crate::login::listeners::Listeners;
 use crate::tls::{Clients, Endpoint};
 
-/// Options in force, and everything derived from them. A task keeps its version until it takes on a newer one.
+/// The active options and everything derived from them. A task keeps its snapshot until it switches to a newer one.
 #[derive(Debug)]
 pub(crate) struct Live {
-    /// The options.
     pub(crate) options: Options,
-    /// The users of each listener, derived at the first use.
+    /// The users of each listener, built on first use.
     listeners: OnceLock<Arc<Listeners>>,
     /// Whether this is the copy of the configuration with the `websocket` block's overrides applied.
     is_of_websockets: bool,
-    /// TLS of clients.
+    /// TLS settings of the client listeners.
     pub(crate) tls: Arc<Clients>,
-    /// Operators and their accounts, where users come by token.
+    /// Trusted operators and their accounts, in operator mode.
     pub(crate) trust: Option<Arc<Trust>>,
-    /// Services and proxies that take part in logins.
+    /// Auth callout and trusted proxy settings.
     pub(crate) logins: Arc<Logins>,
-    /// Form of the log, and what the console shows.
+    /// Log format and console settings.
     pub(crate) presentation: Presentation,
-    /// The same for clients that come by WebSocket, once there are any.
+    /// The variant of this configuration for WebSocket clients, built on first use.
     websocket: OnceLock<Arc<Self>>,
-    /// How clients that speak MQTT are served.
+    /// The `mqtt` block.
     pub(crate) mqtt: Mqtt,
     /// The `leafnodes` block, for its users and TLS settings.
     pub(crate) leafnodes: Arc<LeafNodes>,
@@ -55,7 +55,7 @@ impl Live {
         }
     }
 
-    /// The same but for these options.
+    /// Returns a copy with different options.
     pub(crate) fn with_options(&self, options: Options) -> Self {
         Self::new(options)
             .with_tls(Arc::clone(&self.tls))
@@ -66,19 +66,17 @@ impl Live {
             .with_leafnodes(Arc::clone(&self.leafnodes))
     }
 
-    /// The same with services and proxies that take part in logins.
     pub(crate) fn with_logins(mut self, logins: Arc<Logins>) -> Self {
         self.logins = logins;
         self
     }
 
-    /// The same with this form of the log, and this console.
     pub(crate) fn with_presentation(mut self, presentation: Presentation) -> Self {
         self.presentation = presentation;
         self
     }
 
-    /// The same for clients that come by WebSocket: with the logins, TLS and times of that port.
+    /// The configuration for WebSocket clients, with that listener's authentication, TLS and timeouts.
     pub(crate) fn of_websockets(&self) -> Option<&Arc<Self>> {
         let port = self.tls.websocket.as_ref()?;
         Some(self.websocket.get_or_init(|| {
@@ -103,25 +101,21 @@ impl Live {
         }))
     }
 
-    /// The same with TLS for clients.
     pub(crate) fn with_tls(mut self, tls: Arc<Clients>) -> Self {
         self.tls = tls;
         self
     }
 
-    /// The same where nobody but users of these accounts may connect, each by its token.
     pub(crate) fn with_trust(mut self, trust: Option<Arc<Trust>>) -> Self {
         self.trust = trust;
         self
     }
 
-    /// The same with clients that speak MQTT.
     pub(crate) fn with_mqtt(mut self, mqtt: Mqtt) -> Self {
         self.mqtt = mqtt;
         self
     }
 
-    /// The same with the `leafnodes` block.
     pub(crate) fn with_leafnodes(mut self, leafnodes: Arc<LeafNodes>) -> Self {
         self.leafnodes = leafnodes;
         self
@@ -132,7 +126,7 @@ impl Live {
         self.listeners.get_or_init(|| Arc::new(Listeners::new(self)))
     }
 
-    /// The users of clients that speak NATS.
+    /// The users of NATS clients.
     pub(crate) fn users(&self) -> &Arc<Users> {
         let listeners = self.listeners();
         if self.is_of_websockets {
@@ -147,12 +141,12 @@ impl Live {
         self.trust.is_some() || self.logins.callout.is_some() || self.users().requires_auth()
     }
 
-    /// Whether clients need something to sign.
+    /// Whether INFO must contain a nonce for clients to sign.
     pub(crate) fn requires_nonce(&self) -> bool {
         self.trust.is_some() || !self.logins.proxies.trusted.is_empty() || self.users().requires_nonce()
     }
 
-    /// Logs settings that keep clients out: the connection limit, and faults of the auth callout in nats-server's words.
+    /// Logs settings that lock clients out: the connection limit, and auth callout errors in nats-server's wording.
     pub(crate) fn check_logins(&self) {
         if self.logins.refuses_clients {
             tracing::warn!("No client can connect: max_connections is 0 or negative");
@@ -173,12 +167,12 @@ impl Live {
         }
     }
 
-    /// TLS of clients, if there is any.
+    /// TLS settings of the client listener, if any.
     pub(crate) fn endpoint(&self) -> Option<&Endpoint> {
         self.tls.endpoint.as_ref()
     }
 
-    /// TLS of the client, WebSocket or MQTT listener that `conn` came by, if there is any.
+    /// TLS settings of the client, WebSocket or MQTT listener that accepted `conn`, if any.
     pub(crate) fn endpoint_of(&self, conn: &Conn) -> Option<&Endpoint> {
         match conn.kind() {
             Kind::Client => self.endpoint(),
@@ -193,7 +187,7 @@ impl Live {
         auth_timeout_ns(&self.options, &self.tls)
     }
 
-    /// Most client connections at a time.
+    /// Maximum number of concurrent client connections.
     pub(crate) fn max_connections(&self) -> Option<usize> {
         let most = usize::try_from(self.options.limits.max_connections).ok()?;
         (most > 0 || self.logins.refuses_clients).then_some(most)
@@ -204,14 +198,14 @@ impl Live {
         self.requires_auth() && !self.users().allows_anonymous()
     }
 
-    /// Whether INFO asks clients to log in. If only the system account has users it does so although they need not, as in
-    /// nats-server.
+    /// Whether INFO sets `auth_required`. As in nats-server, it does if only the system account has users, although
+    /// clients need not log in.
     pub(crate) fn asks_who(&self) -> bool {
         self.is_locked() || self.options.names_only_the_system_account()
     }
 }
 
-/// How long a client may take to log in, nanoseconds: with TLS a second more than for its handshake.
+/// The authentication timeout, nanoseconds. With TLS, it defaults to the handshake timeout plus one second.
 pub(crate) fn auth_timeout_ns(options: &Options, tls: &Clients) -> u64 {
     match &tls.encryption.tls {
         Some(tls) if options.authorization.timeout_ns == 0 => tls.auth_timeout_ns(),
@@ -219,7 +213,8 @@ pub(crate) fn auth_timeout_ns(options: &Options, tls: &Clients) -> u64 {
     }
 }
 
-/// Limits of an account. The one of leaf nodes stays until [`limit_leaf_nodes`] replaces it, so that a reload opens no gap.
+/// The limits of an account. The leaf node limit is kept until [`set_leaf_node_limits`] replaces it, so that a reload
+/// never lifts it briefly.
 fn limits(configured: &options::Account, max_leaf_nodes: Option<u64>) -> AccountLimits {
     AccountLimits {
         max_connections: configured.max_connections,
@@ -229,7 +224,7 @@ fn limits(configured: &options::Account, max_leaf_nodes: Option<u64>) -> Account
     }
 }
 
-/// The accounts of `options`, and the global account.
+/// Creates the accounts of `options`. Also returns the global account.
 pub(crate) fn accounts(options: &Options) -> (Accounts, Arc<Account>) {
     let cache = !options.no_sublist_cache;
     let accounts = Accounts::default();
@@ -245,8 +240,8 @@ pub(crate) fn accounts(options: &Options) -> (Accounts, Arc<Account>) {
     (accounts, global)
 }
 
-/// Updates `accounts` to `options`. An account that is not configured any more stays without users, so that its subjects and
-/// streams can be finished.
+/// Updates `accounts` to match `options`. An account that is no longer configured remains without users, so that its
+/// subscriptions and streams can be wound down.
 pub(crate) fn update(accounts: &Accounts, options: &Options) {
     let domain = &options.jetstream.domain;
     if let Some(global) = accounts.get(GLOBAL_ACCOUNT) {
@@ -264,7 +259,8 @@ pub(crate) fn update(accounts: &Accounts, options: &Options) {
     }
 }
 
-/// Sets the limits of leaf nodes, which the options have no place for: from the accounts' JWTs, or else from the file.
+/// Sets the accounts' leaf node limits, which are not part of `Options`: from their JWTs, or else from the
+/// configuration file.
 pub(crate) fn limit_leaf_nodes(accounts: &Accounts, live: &Live) {
     for account in accounts.all() {
         let tenant = live.trust.as_ref().and_then(|trust| trust.tenant(&account.name));

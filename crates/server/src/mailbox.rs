@@ -1,5 +1,6 @@
-//! A bounded way into a task from many others, which takes all waiting items at once. Producers beyond the bound finish their
-//! item and then wait in their own task: nothing that was accepted from a socket is dropped.
+//! A multi-producer queue with backpressure, whose consumer takes all items at once. A push always succeeds while the
+//! mailbox is open; above the byte limit, the producer then waits in its own task. So nothing that was read from a
+//! socket is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -10,27 +11,28 @@ use tokio::sync::Notify;
 
 use crate::clock;
 
-/// A producer that was notified in vain looks again after this.
+/// A waiting producer checks again after this long, in case it missed a notification.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// Time without progress after which a full gate counts as stalled, nanoseconds.
+/// Time without progress after which a full queue counts as stalled, nanoseconds.
 const STALL_NS: u64 = 1_000_000_000;
 
-/// Tells producers when to wait.
+/// Counts queued bytes, and makes producers wait above a limit.
 #[derive(Debug)]
 pub(crate) struct Gate {
     bytes: AtomicUsize,
     limit: usize,
     opened: Notify,
     closed: AtomicBool,
-    /// When a producer first found it full since its last progress, nanoseconds; 0 if none has.
+    /// When a producer first found the queue full since its last progress, nanoseconds; 0 if none has.
     full_since: AtomicU64,
-    /// Its bytes at that time. Only fewer are progress: messages that pass the gate raise and lower the count too.
+    /// The byte count at that time. Only a lower count is progress, since messages that bypass the limit raise and
+    /// lower the count too.
     full_at: AtomicUsize,
-    /// Whether its owner refuses input beyond a further bound, so that producers may pass it.
+    /// Whether the consumer rejects input above a second limit, so that producers may bypass this one.
     sheds: bool,
 }
 
-/// Bytes that count at a gate until this is dropped.
+/// Bytes that count against a [`Backpressure`] limit until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Claim {
     gate: Arc<Gate>,
@@ -44,12 +46,12 @@ impl Drop for Claim {
 }
 
 impl Gate {
-    /// An open gate that closes beyond `limit` bytes.
+    /// Creates a counter whose producers wait above `limit` bytes.
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         Self::with(limit, false)
     }
 
-    /// The same for an owner that refuses input beyond a further bound.
+    /// Like [`Self::new`], for a consumer that sheds load above a second limit.
     pub(crate) fn shedding(limit: usize) -> Arc<Self> {
         Self::with(limit, true)
     }
@@ -66,12 +68,12 @@ impl Gate {
         })
     }
 
-    /// Sets the bytes of a gate that belongs to no mailbox.
+    /// Sets the byte count directly, for use without a mailbox.
     pub(crate) fn set(&self, bytes: usize) {
         self.changed(self.bytes.swap(bytes, Ordering::Relaxed), bytes);
     }
 
-    /// Counts `bytes` that wait outside a mailbox.
+    /// Counts `bytes` that are queued outside a mailbox.
     pub(crate) fn claim(self: &Arc<Self>, bytes: usize) -> Claim {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         Claim {
@@ -96,12 +98,12 @@ impl Gate {
         }
     }
 
-    /// Size of all that waits, bytes.
+    /// Queued bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether it is full, and has made no progress for a while since a producer first asked this.
+    /// Whether the queue is full, and has made no progress for `STALL_NS` since a call first found it full.
     pub(crate) fn is_stalled(&self) -> bool {
         if !self.is_full() {
             return false;
@@ -116,7 +118,8 @@ impl Gate {
         first.is_err_and(|since| now.saturating_sub(since) > STALL_NS)
     }
 
-    /// Whether a producer that carries the messages of many clients should stop waiting.
+    /// Whether a producer that carries the messages of many clients should stop waiting, and let the consumer shed
+    /// load.
     pub(crate) fn may_be_passed(&self) -> bool {
         self.sheds && self.is_stalled()
     }
@@ -126,7 +129,7 @@ impl Gate {
         self.bytes.load(Ordering::Relaxed) > self.limit && !self.closed.load(Ordering::Relaxed)
     }
 
-    /// Waits until there is room again.
+    /// Waits until the byte count is within the limit, or the mailbox is closed.
     pub(crate) async fn wait(&self) {
         while self.is_full() {
             let _either = tokio::time::timeout(LOOK_AGAIN, self.opened.notified()).await;
@@ -134,18 +137,16 @@ impl Gate {
     }
 }
 
-/// Content of a mailbox.
+/// The container that holds a mailbox's items.
 pub(crate) trait Pile: Default {
-    /// Whether nothing is there.
     fn is_empty(&self) -> bool;
 }
 
-/// A mailbox.
+/// A queue with many producers and one consumer.
 #[derive(Debug)]
 pub(crate) struct Mailbox<P> {
     pile: Mutex<P>,
     arrived: Notify,
-    /// For producers.
     pub(crate) gate: Arc<Gate>,
 }
 
@@ -155,7 +156,7 @@ impl<P: Pile> Mailbox<P> {
         Self::behind(Gate::new(limit))
     }
 
-    /// An empty mailbox whose producers wait at `gate`.
+    /// An empty mailbox that counts its bytes in `backpressure`.
     pub(crate) fn behind(gate: Arc<Gate>) -> Self {
         Self {
             pile: Mutex::new(P::default()),
@@ -164,19 +165,19 @@ impl<P: Pile> Mailbox<P> {
         }
     }
 
-    /// Lets `add` put something of `bytes` in. Returns whether the producer should wait before the next.
+    /// Calls `add` to queue an item of `bytes`. Returns whether the producer should wait before its next push.
     pub(crate) fn push(&self, bytes: usize, add: impl FnOnce(&mut P)) -> bool {
         let (first, held) = {
             let mut pile = self.pile.lock();
             if self.gate.closed.load(Ordering::Relaxed) {
                 drop(pile);
-                // Tasks that wait for its result learn that there is none.
+                // Add the item to a dummy queue and drop it, so that tasks that wait for its result are released.
                 add(&mut P::default());
                 return false;
             }
             let first = pile.is_empty();
             add(&mut pile);
-            // Counted before another task can take it, so that the count never falls below zero.
+            // Counted under the lock, before the consumer can take the item, so that the count never underflows.
             let before = self.gate.bytes.fetch_add(bytes, Ordering::Relaxed);
             (first, before.saturating_add(bytes))
         };
@@ -186,22 +187,22 @@ impl<P: Pile> Mailbox<P> {
         held > self.gate.limit
     }
 
-    /// Looks at what waits.
+    /// Calls `visit` with the queued items.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&P) -> T) -> T {
         look(&self.pile.lock())
     }
 
-    /// Takes everything by exchanging it for `empty`.
+    /// Takes all items by swapping the queue with `empty`.
     pub(crate) fn take(&self, empty: &mut P) {
         std::mem::swap(&mut *self.pile.lock(), empty);
     }
 
-    /// The taken items have been dealt with: `bytes` are free again.
+    /// Releases the `bytes` of taken items once they are processed.
     pub(crate) fn settle(&self, bytes: usize) {
         self.gate.free(bytes);
     }
 
-    /// Closes the mailbox: drops waiting and later items, and lets producers go on.
+    /// Closes the mailbox: drops queued and later items, and releases waiting producers.
     pub(crate) fn close(&self) {
         let left = {
             let mut pile = self.pile.lock();
@@ -212,7 +213,7 @@ impl<P: Pile> Mailbox<P> {
         self.gate.opened.notify_waiters();
     }
 
-    /// Waits until something is there.
+    /// Waits until the mailbox is not empty.
     pub(crate) async fn arrived(&self) {
         while self.pile.lock().is_empty() {
             self.arrived.notified().await;

@@ -1,4 +1,4 @@
-//! The server's binary: the command line, and what the process answers with.
+//! The server binary: sets up the allocator and calls [`natterjack_server::main`].
 
 use std::process::ExitCode;
 
@@ -6,18 +6,18 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Time for which the process keeps free memory, milliseconds, unless `MIMALLOC_PURGE_DELAY` says otherwise. A burst takes it
-/// again within that time; with the allocator's own ten milliseconds the system would clear it each time.
+/// How long the allocator keeps freed memory, milliseconds, unless `MIMALLOC_PURGE_DELAY` is set. The next burst reuses
+/// it; with the default of 10 ms, the kernel would have to zero it each time.
 #[cfg(feature = "mimalloc")]
 const PURGE_DELAY_MS: std::ffi::c_long = 500;
-/// The allocator's number for that option; its header has no name for it in Rust.
+/// The index of mimalloc's purge delay option, for which the Rust bindings have no constant.
 #[cfg(feature = "mimalloc")]
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 
 #[cfg(feature = "mimalloc")]
 #[expect(unsafe_code, reason = "the allocator takes options by a C function only")]
 fn keep_free_memory() {
-    // SAFETY: it stores a number under an index that the allocator knows, and there is no other thread yet.
+    // SAFETY: the call stores a number under a valid option index, and no other thread exists yet.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, PURGE_DELAY_MS) };
 }
 

@@ -1,5 +1,5 @@
-//! Checks hashed passwords on a few threads of their own, so that no connection waits for the login of another. A thread
-//! starts when there is something to check and ends when there is nothing more.
+//! Verifies bcrypt passwords on dedicated threads, so that no connection is delayed by another's login. Threads start
+//! on demand and exit when the queue is empty.
 
 use std::sync::Arc;
 use std::thread::available_parallelism;
@@ -8,7 +8,7 @@ use natterjack_auth::{Identity, PasswordCheck};
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
-/// Number of waiting checks from which on those of closed connections are removed.
+/// Queue length at which the checks of closed connections are first swept.
 const SWEEP_MIN: usize = 64;
 
 /// A check and the connection that waits for it.
@@ -36,8 +36,8 @@ impl Queue {
         self.waiting.push(job);
     }
 
-    /// The newest check whose client still waits. When more clients log in than can be checked in time, the oldest are
-    /// about to give up: serving them first would help nobody.
+    /// Returns the newest check whose client still waits. Under overload the oldest clients are about to time out, so
+    /// serving them first would waste the work.
     fn pop(&mut self) -> Option<Job> {
         while let Some(job) = self.waiting.pop() {
             if !job.answer.is_closed() {
@@ -48,7 +48,7 @@ impl Queue {
     }
 }
 
-/// Checks of hashed passwords.
+/// The thread pool for password checks.
 #[derive(Debug)]
 pub(crate) struct PasswordChecks {
     queue: Arc<Mutex<Queue>>,
@@ -65,8 +65,8 @@ impl Default for PasswordChecks {
 }
 
 impl PasswordChecks {
-    /// Has `check` done. Dropping the receiver takes it back, unless a thread is at it already. The receiver fails when
-    /// the system has no thread to give.
+    /// Queues `check`. Dropping the receiver cancels it, unless it has already started. The receiver fails if no thread
+    /// can be spawned.
     pub(crate) fn submit(&self, check: PasswordCheck) -> Receiver<Option<Identity>> {
         let (answer, receiver) = oneshot::channel();
         let mut queue = self.queue.lock();
@@ -96,7 +96,7 @@ fn work(queue: &Mutex<Queue>) {
     }
 }
 
-/// The next check; without one the calling thread is no longer counted.
+/// Returns the next check. If there is none, deregisters the calling thread.
 fn next(queue: &Mutex<Queue>) -> Option<Job> {
     let mut queue = queue.lock();
     let job = queue.pop();
@@ -112,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    /// bcrypt of "s3cret", at the least cost there is.
+    /// bcrypt of "s3cret", at the minimum cost.
     const HASHED: &str = "$2a$04$abcdefghijklmnopqrstuuLZYjhNQAOdpbzt4WxWlUHjv1wsyH5DG";
 
     fn check(password: &str) -> PasswordCheck {

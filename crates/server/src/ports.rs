@@ -1,14 +1,14 @@
-//! The files a server leaves for others: its process id, and where it listens.
+//! The PID file and the ports file.
 
 use std::path::{Path, PathBuf};
 
 use crate::configuration::file_error;
 use crate::server::Server;
 
-/// Writes the process id: digits only, as others read it without trimming.
+/// Writes the process id, without a newline, since some readers do not trim it.
 ///
 /// # Errors
-/// Why it cannot be written, in Go's words.
+/// The I/O error, formatted as Go does.
 pub(crate) fn write_pid(path: &str) -> Result<(), String> {
     std::fs::write(path, std::process::id().to_string())
         .map_err(|error| format!("open {path}: {}", file_error(&error)))
@@ -23,15 +23,15 @@ fn path(folder: &str) -> PathBuf {
     Path::new(folder).join(format!("{program}_{}.ports", std::process::id()))
 }
 
-/// Removes what [`write_ports`] wrote.
+/// Removes the file that [`write_ports`] wrote.
 pub(crate) fn remove_ports(folder: &str) {
     let _gone_already = std::fs::remove_file(path(folder));
 }
 
-/// Writes where the server listens to `<folder>/<program>_<pid>.ports`.
+/// Writes the listener URLs to `<folder>/<program>_<pid>.ports`.
 ///
 /// # Errors
-/// Which file cannot be written and why, in Go's words.
+/// The I/O error, formatted as Go does.
 pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
     let path = path(folder);
     let mut ports = serde_json::Map::new();
@@ -74,7 +74,7 @@ pub(crate) fn write_ports(server: &Server, folder: &str) -> Result<(), String> {
         };
         ports.insert("leafnodes".into(), vec![format!("{scheme}://{address}")].into());
     }
-    // Programs that wait for the file must never see half of it.
+    // Written atomically, so that programs that wait for the file never see partial content.
     let half = path.with_extension("ports.new");
     std::fs::write(&half, serde_json::Value::Object(ports).to_string())
         .and_then(|()| std::fs::rename(&half, &path))

@@ -1,4 +1,8 @@
-//! Reading the configuration again: all of it or nothing. Which options may change is said by `natterjack-config`.
+//! Configuration reload. `natterjack-config` defines which options may change.
+//!
+//! A reload is all or nothing, and only one runs at a time. It first does everything that can fail: it parses the file,
+//! loads certificates and OCSP staples, rejects changes that need a restart, and opens the new log destination. Only
+//! then does it swap in the new [`ActiveConfig`], update routes and leaf nodes, and revalidate all connections.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,10 +25,10 @@ use crate::server::Server;
 use crate::tls::{Clients, Loaded};
 use crate::{clock, leaf, log, login, mqtt, ocsp, operator, ports, route, system};
 
-/// Applies flags and file anew, and logs that; or logs why it cannot.
+/// Reloads the configuration from the flags and the file, and logs the outcome.
 ///
 /// # Errors
-/// Why not, in the words of the log.
+/// The reason that was logged.
 pub(crate) async fn reload(server: &Arc<Server>) -> Result<(), String> {
     let _one_at_a_time = server.reloading.lock().await;
     match apply(server).await {
@@ -116,14 +120,15 @@ async fn configure_log(logging: Logging, presentation: Presentation) -> Result<(
     configured.await.map_err(|e| e.to_string())?
 }
 
-/// Logs the warnings of `tls`, starts its OCSP checks of peers, and applies the resolver's block. Precedes its use by listeners.
+/// Logs the warnings of `tls`, installs its OCSP verifiers, and applies the resolver's TLS block. Must be called before
+/// listeners use `tls`.
 pub(crate) fn prepare_tls(server: &Arc<Server>, tls: &Loaded) {
     tls.warn();
     ocsp::peer::protect_all(server, tls);
     server.resolver_tls.store(tls.resolver.clone());
 }
 
-/// Refuses another cluster, port for WebSockets or gateway than the server was started with.
+/// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.
 fn check_links(server: &Server, fresh: &mut Settings) -> Result<(), String> {
     if !is_same_cluster(server, fresh) {
         return Err("config reload not supported for cluster: it takes a restart".into());
@@ -135,7 +140,8 @@ fn check_links(server: &Server, fresh: &mut Settings) -> Result<(), String> {
     Gateways::check_reload(before, fresh.gateways.as_ref()).map_err(|e| e.to_string())
 }
 
-/// Puts options with their accounts in force, and what these share. [`tell_everybody`] informs the clients.
+/// Makes `updated` the active configuration, and applies its accounts, exports and imports. [`revalidate_connections`]
+/// then applies it to open connections.
 pub(crate) fn put_in_force(server: &Arc<Server>, fresh: Live, links: &Links) {
     let before = server.live.load_full();
     let configured = fresh.options.accounts.iter();
@@ -160,7 +166,8 @@ pub(crate) fn put_in_force(server: &Arc<Server>, fresh: Live, links: &Links) {
     server.accounts_changed.notify_waiters();
 }
 
-/// The account called `name`. A new one is a placeholder, known to routes and gateways, until options in force name it.
+/// Returns the account `name`. If it is new, creates a placeholder and registers it with routes and gateways; it stays
+/// a placeholder until the active configuration names it.
 pub(crate) fn introduce(server: &Server, name: &str) -> Arc<Account> {
     let _one_at_a_time = server.accounts.adding.lock();
     if let Some(known) = server.accounts.get(name) {
@@ -185,7 +192,7 @@ pub(crate) fn tell_everybody(server: &Server) {
     login::revalidate::all(server);
 }
 
-/// Changes of TLS as lines for the log. They may also change how long a login may take.
+/// Log lines for the TLS changes, which may also change the authentication timeout.
 fn encryption(before: &Live, options: &Options, tls: &Clients) -> Result<Vec<String>, String> {
     let changes = before.tls.encryption.changes(&tls.encryption);
     let mut lines = changes.map_err(|e| e.to_string())?;
@@ -198,8 +205,8 @@ fn encryption(before: &Live, options: &Options, tls: &Clients) -> Result<Vec<Str
     Ok(lines)
 }
 
-/// Whether the cluster is the one that the server was started with, but for what [`route::reload`] changes. Its certificates may be
-/// others, which count for new routes; whether there are any may not change, since all its servers must agree on that.
+/// Whether the cluster block is unchanged, apart from what [`route::reload`] applies. Certificates may change, and
+/// apply to new routes. TLS cannot be turned on or off, since all servers must agree on it.
 fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
     match (server.cluster.get(), &mut fresh.cluster) {
         (None, None) => true,
@@ -228,7 +235,7 @@ fn is_same_cluster(server: &Server, fresh: &mut Settings) -> bool {
     }
 }
 
-/// Whether WebSocket clients are served as before. Only the certificates may be others.
+/// Whether the WebSocket block is unchanged, apart from its certificates.
 fn is_same_websocket(server: &Server, fresh: &Settings) -> bool {
     let live = server.live.load();
     match (&live.tls.websocket, &fresh.websocket) {
@@ -242,7 +249,7 @@ fn is_same_websocket(server: &Server, fresh: &Settings) -> bool {
     }
 }
 
-/// The files that others look for, where they are expected now.
+/// Writes the PID file and the ports file if their configured locations have changed.
 fn write_files(server: &Server, before: &Live) {
     let now = server.live.load();
     let (old, new) = (&before.options, &now.options);
@@ -265,7 +272,7 @@ fn write_files(server: &Server, before: &Live) {
     }
 }
 
-/// The youngest connections go when there are more than there may be now, on the server or in an account.
+/// Closes the newest connections that exceed the server's or an account's connection limit.
 fn send_surplus_away(server: &Server) {
     let mut conns = server.connections();
     if let Some(most) = server.live.load().max_connections() {
@@ -289,7 +296,7 @@ fn send_surplus_away(server: &Server) {
     }
 }
 
-/// Tells a client why it has to go, and closes its connection.
+/// Sends `error` to a NATS client, and closes the connection.
 pub(crate) fn send_away(conn: &Conn, error: &ServerError, reason: CloseReason) {
     if !conn.is_mqtt() {
         let mut said = Vec::new();

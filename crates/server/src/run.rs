@@ -1,4 +1,4 @@
-//! The whole program: command line, configuration, start, and orderly end.
+//! The server's entry point: command line, configuration, start-up, signal handling and shutdown.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -27,11 +27,11 @@ use crate::{
     reload, route, service_manager, shutdown, signal, system, tls, websocket,
 };
 
-/// How the server came to its end.
+/// How the server stopped.
 enum Ending {
-    /// Everything was stopped.
+    /// The shutdown completed.
     Orderly(shutdown::Deadline),
-    /// The start was cut short and may still be at work on its thread.
+    /// Start-up was interrupted, and may still be running on its thread.
     DuringStart,
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn err(text: &str) {
     let _nobody_reads = writeln!(std::io::stderr().lock(), "{text}");
 }
 
-/// Runs the program with `args`, the first of which is its own name.
+/// Runs the server. The first element of `args` is the program name.
 #[must_use]
 pub fn main(args: &[String]) -> ExitCode {
     if let Some(status) = moving::command(args.get(1..).unwrap_or_default()) {
@@ -115,7 +115,7 @@ pub fn main(args: &[String]) -> ExitCode {
     }
 }
 
-/// The settings, and the certificates that they name.
+/// Loads the settings and the certificates that they name.
 fn with_files(flags: &Flags, strict: bool) -> Result<(Settings, tls::Loaded), String> {
     let settings = settings(flags, strict)?;
     let tls = tls::Loaded::new(&settings)?;
@@ -191,7 +191,7 @@ fn run(settings: Settings, tls: tls::Loaded, flags: &Flags) -> ExitCode {
     }
 }
 
-/// Runs the server from its start to its end. Signals are obeyed all the time.
+/// Runs the server from start-up to shutdown. Signals are handled throughout.
 async fn serve(
     settings: Settings,
     tls: tls::Loaded,
@@ -223,7 +223,7 @@ async fn serve(
     prepare_operators(&server, settings.operators.resolver)?;
     let _first = server.flags.set(flags.clone());
     let starting = Arc::clone(&server);
-    // Reading large streams takes a while.
+    // On a blocking thread, since recovering large streams takes a while.
     let mut starting = tokio::task::spawn_blocking(move || start(&starting));
     let mut reload_wanted = false;
     let started = loop {
@@ -234,7 +234,7 @@ async fn serve(
         match asked {
             Asked::Reopen => log::reopen(),
             Asked::Reload => reload_wanted = true,
-            // No client is there to be sent away, and the store bears an end at any moment.
+            // No clients are connected yet, and the store tolerates an exit at any point.
             Asked::Stop | Asked::Terminate | Asked::LameDuck => {
                 tracing::info!("Initiating Shutdown...");
                 tracing::info!("Server Exiting..");
@@ -277,7 +277,7 @@ fn start_links(server: &Arc<Server>) -> Result<(), String> {
     route::start(server)
 }
 
-/// Writes the file with the server's ports, if that is wanted.
+/// Writes the ports file, if configured.
 fn write_ports(server: &Server) {
     if let Some(folder) = &server.options.ports_file_dir
         && let Err(error) = ports::write_ports(server, folder)
@@ -286,7 +286,7 @@ fn write_ports(server: &Server) {
     }
 }
 
-/// Starts the work on tokens of accounts, in operator mode.
+/// In operator mode, starts the account resolver and the expiry of imports.
 fn prepare_operators(server: &Arc<Server>, resolver: Option<Resolver>) -> Result<(), String> {
     let live = server.live.load();
     let Some(trust) = &live.trust else {
@@ -308,7 +308,7 @@ fn prepare_operators(server: &Arc<Server>, resolver: Option<Resolver>) -> Result
     Ok(())
 }
 
-/// Brings everything up that the configuration asks for; gives the ports for clients and WebSocket clients.
+/// Starts all configured subsystems. Returns the listeners for clients and for WebSocket clients.
 fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
     banner::server(server);
     if let Some(path) = &server.options.pid_file {
@@ -343,7 +343,7 @@ fn start(server: &Arc<Server>) -> Result<(Listener, Option<Listener>), String> {
     Ok((listener, websockets))
 }
 
-/// Reads the configuration again in a task of its own, so that a signal to stop need not wait for it.
+/// Reloads the configuration in a separate task, so that a stop signal need not wait for it.
 fn reload_aside(server: &Arc<Server>) {
     let server = Arc::clone(server);
     tokio::spawn(async move {
@@ -351,7 +351,7 @@ fn reload_aside(server: &Arc<Server>) {
     });
 }
 
-/// Obeys signals until one of them ends the server.
+/// Handles signals until one stops the server, or lame duck mode has finished.
 async fn obey(server: &Arc<Server>, signals: &mut Signals, accepting: JoinHandle<()>) {
     let mut leaving = std::pin::pin!(None);
     loop {
@@ -368,7 +368,7 @@ async fn obey(server: &Arc<Server>, signals: &mut Signals, accepting: JoinHandle
                 accepting.abort();
                 return;
             }
-            // It might turn JetStream on again.
+            // A reload could turn JetStream on again.
             Asked::Reload if leaving.is_some() => {
                 tracing::warn!("Server configuration is not reloaded in lame duck mode");
             }
@@ -382,7 +382,7 @@ async fn obey(server: &Arc<Server>, signals: &mut Signals, accepting: JoinHandle
     }
 }
 
-/// The end is on its way: only the log file can still be changed.
+/// During shutdown, only reopening the log file is still handled.
 async fn obey_while_stopping(signals: &mut Signals) {
     loop {
         if signals.next().await == Asked::Reopen {

@@ -1,4 +1,4 @@
-//! State that all parts of a running server share. Holds no rule: tasks look here for accounts, connections and counters.
+//! The state shared by all tasks of a running server: accounts, connections, configuration and counters.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -40,7 +40,7 @@ use crate::unauthenticated::Unauthenticated;
 
 /// The commit that this server was built from, or `unknown`.
 pub(crate) const GIT_COMMIT: &str = env!("NATTERJACK_COMMIT");
-/// Compiler of the nats-server whose behaviour is spoken.
+/// The Go version of the nats-server release that this server is compatible with.
 pub(crate) const GO_VERSION: &str = "go1.27.2";
 
 /// Counters of the whole server.
@@ -52,106 +52,101 @@ pub(crate) struct Counters {
     pub(crate) received: Traffic,
     /// Connections since the start.
     pub(crate) connections: AtomicU64,
-    /// Clients dropped for being slow.
+    /// Clients closed as slow consumers.
     pub(crate) slow: AtomicU64,
-    /// Clients dropped for not answering.
+    /// Clients closed for unanswered pings.
     pub(crate) stale: AtomicU64,
     /// Routes, gateways and leaf nodes closed as slow or stale.
     pub(crate) links: LinkCounters,
-    /// Times a producer was made to wait for a slow receiver.
+    /// Number of times that a producer was stalled for a slow consumer.
     pub(crate) stalled: AtomicU64,
     /// Logins refused because their account is not pinned.
     pub(crate) unpinned: AtomicU64,
 }
 
-/// A server.
 #[derive(Debug)]
 pub(crate) struct Server {
     /// Options at start; read them only for settings that a reload cannot change.
     pub(crate) options: Options,
-    /// The command line, for when the configuration is read again.
+    /// The command line flags, kept for reloads.
     pub(crate) flags: OnceLock<Flags>,
-    /// Configuration in force.
+    /// The active configuration.
     pub(crate) live: ArcSwap<Live>,
     /// Public key, new at each start.
     pub(crate) id: String,
-    /// Name.
     pub(crate) name: String,
     xkey: String,
-    /// Its secret keys.
+    /// The server's private keys.
     pub(crate) keys: ServerKeys,
-    /// Accounts.
     pub(crate) accounts: Accounts,
     global: Arc<Account>,
     conns: Mutex<HashMap<u64, Arc<Conn>>>,
     ended: Mutex<EndedConns>,
     next_conn: AtomicU64,
-    /// Handshakes of clients.
+    /// Rate limit for TLS handshakes of clients.
     pub(crate) handshakes: Throttle,
-    /// Connections that must log in and have not.
+    /// Counts of connections that still have to log in.
     pub(crate) unauthenticated: Unauthenticated,
-    /// Checks hashed passwords.
     pub(crate) password_checks: PasswordChecks,
-    /// Counters.
     pub(crate) counters: Counters,
-    /// How long messages take through JetStream.
+    /// JetStream latency measurements.
     pub(crate) timings: Timings,
-    /// When it started.
+    /// Start time.
     pub(crate) started: GoTime,
-    /// When its configuration was last read.
+    /// When the configuration was last loaded.
     pub(crate) configured: ArcSwap<GoTime>,
-    /// Requests of each monitoring path.
+    /// Request counts by monitoring path.
     pub(crate) http_requests: Mutex<std::collections::BTreeMap<String, u64>>,
-    /// Where it listens for clients.
+    /// Address of the client listener.
     pub(crate) listening: OnceLock<SocketAddr>,
-    /// Where it listens for WebSocket clients.
+    /// Address of the WebSocket listener.
     pub(crate) websockets: OnceLock<SocketAddr>,
-    /// Where it listens for monitoring.
+    /// Address of the monitoring listener.
     pub(crate) monitoring: OnceLock<SocketAddr>,
     /// MQTT, if it is on.
     pub(crate) mqtt: OnceLock<Mqtt>,
     /// Whether clients are served.
     pub(crate) ready: AtomicBool,
-    /// Whether clients are being sent away.
+    /// Whether the server is in lame duck mode.
     pub(crate) lame_duck: AtomicBool,
     /// JetStream, if it is on.
     jetstream: ArcSwapOption<JetStream>,
-    /// Its cluster, if it belongs to one.
+    /// Routes, if the server is clustered.
     pub(crate) cluster: OnceLock<Arc<Cluster>>,
-    /// Other clusters, if its own is connected to any.
+    /// Gateways, if configured.
     pub(crate) gateways: OnceLock<Arc<Gateways>>,
-    /// Its leaf nodes and hubs, if it has any.
+    /// Leaf node and hub connections, if configured.
     pub(crate) leafnodes: OnceLock<Arc<LeafNodes>>,
-    /// The other servers with JetStream, if it has JetStream and a cluster.
+    /// The other JetStream servers, if JetStream is clustered.
     pub(crate) peers: OnceLock<Arc<Peers>>,
-    /// Where tokens of accounts are, in operator mode.
+    /// The account resolver, in operator mode.
     pub(crate) resolver: OnceLock<Resolver>,
     /// TLS for an account server.
     pub(crate) resolver_tls: ArcSwapOption<Endpoint>,
     /// TLS of leaf node remotes.
     pub(crate) remote_tls: crate::tls::renewal::Remotes,
-    /// Answers about certificates of others.
+    /// OCSP response cache and stapling tasks.
     pub(crate) ocsp: Answers,
-    /// Tokens of accounts that are on their way.
+    /// Account JWT fetches in progress.
     pub(crate) fetches: Fetches,
-    /// Tells of new tokens of accounts.
+    /// Notified when the accounts have changed.
     pub(crate) accounts_changed: Notify,
     /// Changes whenever connections to other servers must be revalidated.
     pub(crate) revalidations: watch::Sender<()>,
-    /// One reload at a time.
+    /// Serializes reloads and account updates.
     pub(crate) reloading: tokio::sync::Mutex<()>,
-    /// Whether JetStream has been stopped for good; locked while it is being stopped.
+    /// Whether JetStream has been shut down permanently; locked during that shutdown.
     pub(crate) jetstream_stopped: tokio::sync::Mutex<bool>,
-    /// Wakes tasks that wait for the last connection to end.
+    /// Notified when the last connection closes.
     pub(crate) emptied: Notify,
-    /// Other servers that share its system account.
+    /// Other servers that share the system account.
     pub(crate) active_servers: system::ActiveServers,
-    /// How busy it is.
+    /// CPU usage.
     pub(crate) cpu: Cpu,
 }
 
 impl Server {
-    /// A server that does nothing yet.
+    /// Creates the server's state, without starting any task.
     pub(crate) fn new(options: Options) -> Result<Arc<Self>, String> {
         let keys = ServerKeys::new(rand::random(), rand::random()).map_err(|e| e.to_string())?;
         let id = keys.id();
@@ -208,14 +203,14 @@ impl Server {
         }))
     }
 
-    /// The configuration in force for `conn`, which depends on the port it came by.
+    /// The active configuration for `conn`, which depends on its listener.
     pub(crate) fn live_for(&self, conn: &Conn) -> Arc<Live> {
         let live = self.live.load_full();
         let of_port = conn.is_nats_by_websocket().then(|| live.of_websockets().cloned());
         of_port.flatten().unwrap_or(live)
     }
 
-    /// Whether `live` is that.
+    /// Whether `config` is still the active configuration for `conn`.
     pub(crate) fn is_live_for(&self, conn: &Conn, live: &Arc<Live>) -> bool {
         let now = self.live.load();
         let of_port = conn.is_nats_by_websocket().then(|| now.of_websockets());
@@ -232,17 +227,17 @@ impl Server {
         self.jetstream.swap(jetstream)
     }
 
-    /// The account of connections before their login.
+    /// The global account, which connections belong to before their login.
     pub(crate) fn first_account(&self) -> Arc<Account> {
         Arc::clone(&self.global)
     }
 
-    /// A number for a new connection.
+    /// Allocates a connection id.
     pub(crate) fn next_conn_id(&self) -> u64 {
         self.next_conn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Counts a connection in; `false` when there are enough.
+    /// Registers a new connection. Returns `false` if a connection limit is reached.
     pub(crate) fn on_opened(&self, conn: &Arc<Conn>) -> bool {
         self.counters.connections.fetch_add(1, Ordering::Relaxed);
         let mut conns = self.conns.lock();
@@ -256,7 +251,7 @@ impl Server {
         fits
     }
 
-    /// Takes a connection that has ended out.
+    /// Deregisters a closed connection, updates the counters and publishes its disconnect event.
     pub(crate) fn on_closed(self: &Arc<Self>, conn: &Arc<Conn>, reason: CloseReason, subs: Vec<Arc<Sub>>) {
         let label = conn.label();
         if reason.is_slow() {
@@ -297,7 +292,7 @@ impl Server {
         self.conns.lock().get(&id).cloned()
     }
 
-    /// Open connections by number.
+    /// Open connections, sorted by id.
     pub(crate) fn connections(&self) -> Vec<Arc<Conn>> {
         let mut all: Vec<_> = self.conns.lock().values().cloned().collect();
         all.sort_unstable_by_key(|c| c.id);
@@ -309,12 +304,12 @@ impl Server {
         self.conns.lock().len()
     }
 
-    /// Lets `visit` look at connections that have ended, oldest first.
+    /// Calls `visit` for each recently closed connection, oldest first.
     pub(crate) fn each_ended(&self, mut visit: impl FnMut(&Ended)) {
         self.ended.lock().iter().for_each(&mut visit);
     }
 
-    /// Advertised host and port of clients.
+    /// The host and port advertised to clients.
     pub(crate) fn advertised(&self) -> (String, u16) {
         let port = self.listening.get().map_or(0, SocketAddr::port);
         advertised(
@@ -324,14 +319,14 @@ impl Server {
         )
     }
 
-    /// Addresses of this server for clients. If it listens on all addresses, the address that other servers use counts:
-    /// `local`, or those of all routes.
+    /// This server's URLs for clients. If it listens on all interfaces, these use the addresses by which other servers
+    /// reach it: `local`, and the local addresses of all routes.
     pub(crate) fn own_connect_urls(&self, local: Option<SocketAddr>) -> Vec<String> {
         let (host, port) = self.advertised();
         self.reached_at(host, port, local)
     }
 
-    /// The same for WebSocket clients; none where none are served.
+    /// Like [`Self::own_connect_urls`], for WebSocket clients. Empty without a WebSocket listener.
     pub(crate) fn own_websocket_urls(&self, local: Option<SocketAddr>) -> Vec<String> {
         let live = self.live.load();
         let (Some(port), Some(address)) = (&live.tls.websocket, self.websockets.get()) else {
@@ -341,7 +336,7 @@ impl Server {
         self.reached_at(host, port, local)
     }
 
-    /// The address of a port in the forms by which clients reach it.
+    /// The `host:port` URLs under which clients reach a listener.
     fn reached_at(&self, host: String, port: u16, local: Option<SocketAddr>) -> Vec<String> {
         let is_anywhere = host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
         if !is_anywhere {
@@ -367,7 +362,7 @@ impl Server {
         urls
     }
 
-    /// Tells clients that the cluster has changed.
+    /// Sends the changed cluster addresses to clients and leaf nodes.
     pub(crate) fn tell_clients(&self) {
         if let Some(leafs) = self.leafnodes.get() {
             leafs.tell_addresses(self);
@@ -382,7 +377,7 @@ impl Server {
         for conn in self.connections() {
             if conn.informed.load(Ordering::Relaxed) {
                 let mut info = self.info_for(&conn, true);
-                // These belong only in the answer to CONNECT.
+                // These belong only in the INFO that follows CONNECT.
                 (info.connect_info, info.acc_is_sys) = (false, false);
                 info.remote_account.clear();
                 conn.inform(&info);
@@ -390,7 +385,7 @@ impl Server {
         }
     }
 
-    /// INFO for nobody in particular.
+    /// The INFO fields that are the same for all clients.
     pub(crate) fn info(&self) -> Info {
         let live = self.live.load();
         let options = &live.options;
@@ -431,7 +426,7 @@ impl Server {
         }
     }
 
-    /// INFO for `conn`; `connected` once its login is over.
+    /// The INFO for `conn`. `connected` is set once it has logged in.
     pub(crate) fn info_for(&self, conn: &Conn, connected: bool) -> Info {
         let mut info = self.info();
         info.client_id = conn.id;
@@ -444,7 +439,7 @@ impl Server {
             info.client_ip = conn.client().ip().to_string();
         }
         if connected || conn.joined.load(Ordering::Relaxed) {
-            // Only a client that has not logged in yet needs to know that it need not.
+            // Only before the login does `auth_required` depend on whether anonymous logins are allowed.
             info.auth_required = live.requires_auth();
         }
         if connected {
@@ -463,7 +458,7 @@ impl Server {
         info
     }
 
-    /// Replaces the port for clients by that for WebSocket clients.
+    /// Replaces the client listener's fields in `info` with those of the WebSocket listener.
     fn tell_of_websockets(&self, live: &Live, info: &mut Info) {
         let now = self.live.load();
         let (Some(port), Some(address)) = (&now.tls.websocket, self.websockets.get()) else {
@@ -490,7 +485,7 @@ impl Server {
         urls
     }
 
-    /// Name of its cluster; empty without one.
+    /// The cluster name; empty if the server is not clustered.
     pub(crate) fn cluster_name(&self) -> String {
         match (self.cluster.get(), self.gateways.get()) {
             (Some(cluster), _) => cluster.name(),
@@ -509,7 +504,7 @@ impl Server {
     }
 }
 
-/// Host and port to advertise for a port that is listened on at `host`.
+/// The host and port to advertise for a listener on `host` and `port`.
 fn advertised(advertise: &str, host: &str, port: u16) -> (String, u16) {
     if advertise.is_empty() {
         return (host.to_owned(), port);
@@ -517,7 +512,7 @@ fn advertised(advertise: &str, host: &str, port: u16) -> (String, u16) {
     let bare = |host: &str| host.trim().trim_matches(['[', ']']).to_owned();
     match advertise.rsplit_once(':') {
         Some((host, told)) if !told.ends_with(']') => {
-            // Without a port of its own, or with 0 or -1, the address is advertised with the port that is listened on.
+            // If the advertised port is missing, 0 or -1, use the listener's port.
             let told = told.trim().parse().ok().filter(|n| *n != 0);
             (bare(host), told.unwrap_or(port))
         }

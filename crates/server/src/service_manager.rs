@@ -3,12 +3,12 @@
 use std::io;
 use std::os::unix::net::UnixDatagram;
 
-/// The server takes clients.
+/// The server accepts clients.
 pub(crate) const READY: &str = "READY=1";
-/// The server is on its way to its end.
+/// The server is shutting down.
 pub(crate) const STOPPING: &str = "STOPPING=1";
 
-/// Sends `state` to the socket that `NOTIFY_SOCKET` names. A service manager that cannot be reached is a warning only.
+/// Sends `state` to the socket that `NOTIFY_SOCKET` names. A failure is only logged as a warning.
 pub(crate) fn tell(state: &str) {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
         return;

@@ -1,4 +1,5 @@
-//! The end of the server: JetStream is made durable, clients are closed, and the log says so.
+//! Graceful shutdown: waits for a running reload, stops JetStream and makes its data durable, then closes all
+//! connections. A deadline exits the process if that hangs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,21 +12,21 @@ use crate::conn::CloseReason;
 use crate::server::Server;
 use crate::{ports, system};
 
-/// Connections are given this long to leave.
+/// How long to wait for connections to close.
 const GOODBYE: Duration = Duration::from_secs(1);
-/// A reload that is at work is given this long to finish.
+/// How long to wait for a running reload.
 const RELOAD_MAX: Duration = Duration::from_secs(10);
 
-/// Longest shutdown. Kubernetes kills a pod after 30 s by default.
+/// Deadline for the whole shutdown. Kubernetes kills a pod after 30 s by default.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(20);
-/// The part of it that is left for the last line of the log.
+/// The part of that deadline that is reserved for the final log line.
 const LOG_MAX: Duration = Duration::from_secs(1);
 
 /// Cancels the deadline when it is dropped.
 pub(crate) type Deadline = [SyncSender<()>; 2];
 
-/// Ends the process after [`SHUTDOWN_MAX`]. A hung disk can block every worker of the runtime, and the log too, so this takes
-/// threads of its own. The store recovers as after a kill.
+/// Exits the process after [`SHUTDOWN_TIMEOUT`]. Uses dedicated threads, since a hung disk can block every runtime
+/// worker and the log. The store then recovers as after a kill.
 #[expect(clippy::exit, reason = "the threads that hang cannot be joined")]
 pub(crate) fn set_deadline() -> Deadline {
     let after = |delay: Duration, action: fn()| {
@@ -45,11 +46,11 @@ pub(crate) fn set_deadline() -> Deadline {
     [log, after(SHUTDOWN_MAX, || std::process::exit(1))]
 }
 
-/// Ends the server in good order.
+/// Shuts the server down gracefully.
 pub(crate) async fn stop(server: &Arc<Server>) {
     tracing::info!("Initiating Shutdown...");
     server.ready.store(false, Ordering::Release);
-    // It may be turning JetStream on or off.
+    // A running reload may be turning JetStream on or off. Holding the lock also prevents further reloads.
     let _none_from_here_on = timeout(RELOAD_MAX, server.reloading.lock()).await;
     stop_jetstream(server).await;
     system::on_shutdown(server);
@@ -78,7 +79,7 @@ pub(crate) async fn stop(server: &Arc<Server>) {
     tracing::info!("Server Exiting..");
 }
 
-/// Stops JetStream, unless lame duck mode has. If that was cut short, goes on where it was.
+/// Stops JetStream, unless lame duck mode already has. Resumes a stop that was interrupted.
 pub(crate) async fn stop_jetstream(server: &Server) {
     let mut stopped = server.jetstream_stopped.lock().await;
     let Some(jetstream) = server.jetstream().filter(|_| !*stopped) else {

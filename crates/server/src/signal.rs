@@ -1,4 +1,4 @@
-//! Signals: their effect on the server, and sending them to another process.
+//! Receives Unix signals, and sends them to another server for `--signal`.
 
 use std::io;
 
@@ -6,26 +6,26 @@ use rustix::process::{Pid, kill_process};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::Notify;
 
-/// Wakes the server to its end.
+/// Requests a shutdown from within the process.
 static END: Notify = Notify::const_new();
 
-/// Request that a signal makes.
+/// The action that a signal requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// The end.
+    /// Shut down (SIGINT).
     Stop,
-    /// The end, unless clients are being sent away already.
+    /// Shut down, unless lame duck mode is in progress (SIGTERM).
     Terminate,
-    /// The configuration, again.
+    /// Reload the configuration (SIGHUP).
     Reload,
-    /// The log file, again.
+    /// Reopen the log file (SIGUSR1).
     Reopen,
-    /// The end, gently.
+    /// Enter lame duck mode (SIGUSR2).
     LameDuck,
 }
 
 impl Asked {
-    /// The signal's name, as Go gives it.
+    /// The signal's name in Go.
     const fn name(self) -> &'static str {
         match self {
             Self::Stop => "interrupt",
@@ -37,7 +37,7 @@ impl Asked {
     }
 }
 
-/// The signals that are listened to.
+/// The installed signal handlers.
 #[derive(Debug)]
 pub(crate) struct Signals {
     interrupt: Signal,
@@ -48,10 +48,10 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
-    /// Listens from now on.
+    /// Installs the handlers.
     ///
     /// # Errors
-    /// As the system says.
+    /// A handler cannot be installed.
     pub(crate) fn new() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -62,7 +62,7 @@ impl Signals {
         })
     }
 
-    /// The next one; says so in the log.
+    /// Waits for the next signal and logs it.
     pub(crate) async fn next(&mut self) -> Asked {
         let asked = tokio::select! {
             _ = self.interrupt.recv() => Asked::Stop,
@@ -77,16 +77,16 @@ impl Signals {
     }
 }
 
-/// Ends this server as a signal does.
+/// Shuts this server down, like SIGINT.
 pub(crate) fn end() {
     END.notify_one();
 }
 
-/// Sends `name` to `target`: a process id or a file that holds one. An empty target is the only server with this program's name,
-/// and `12*` all such servers whose ids begin with 12.
+/// Sends the signal `name` to `target`, a process id or a PID file. An empty target means the only other process with
+/// this program's name; `12*` means all such processes whose ids start with 12.
 ///
 /// # Errors
-/// A text for standard error.
+/// A message for standard error.
 pub(crate) fn send(name: &str, target: &str) -> Result<(), String> {
     let signal = match name {
         "stop" => rustix::process::Signal::KILL,
@@ -101,7 +101,7 @@ pub(crate) fn send(name: &str, target: &str) -> Result<(), String> {
         let pid = Pid::from_raw(pid.max(0)).ok_or_else(|| format!("invalid pid: {pid}"))?;
         kill_process(pid, signal).map_err(|e| e.to_string())
     };
-    // One failure does not keep the signal from the others.
+    // Signal all processes, even if one fails.
     let outcomes: Vec<_> = resolve(target)?.into_iter().map(send_one).collect();
     outcomes.into_iter().collect()
 }

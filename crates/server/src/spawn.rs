@@ -1,4 +1,4 @@
-//! Tasks whose end by a mistake of ours is never silent.
+//! Spawns tasks so that a panic never goes unnoticed, and runs long work without blocking the runtime.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -9,8 +9,8 @@ use tokio::task::JoinHandle;
 
 use crate::log::FATAL;
 
-/// Runs an indispensable task: its panic ends the process, so that a supervisor restarts it. A stream that never answers would
-/// be worse.
+/// Spawns a task whose panic aborts the process, so that a supervisor restarts it. That is better than a stream that
+/// never responds.
 pub(crate) fn vital(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
@@ -20,7 +20,7 @@ pub(crate) fn vital(name: &'static str, task: impl Future<Output = ()> + Send + 
     })
 }
 
-/// Runs a task of one connection: if it panics, `clean_up` takes the connection away, and all others go on.
+/// Spawns the task of one connection. If it panics, `clean_up` removes the connection, and the server keeps running.
 pub(crate) fn contained(
     task: impl Future<Output = ()> + Send + 'static,
     clean_up: impl FnOnce() + Send + 'static,
@@ -28,7 +28,7 @@ pub(crate) fn contained(
     tokio::spawn(guarded(task, clean_up));
 }
 
-/// The task with what follows its panic. An `async` block would have room for the task twice, and there is one for each
+/// Runs `clean_up` if `task` panics. Uses combinators, since an `async` block would store the task twice, for every
 /// connection.
 fn guarded(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl Future<Output = ()> {
     AssertUnwindSafe(task).catch_unwind().map(|ended| {
@@ -39,11 +39,10 @@ fn guarded(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl Futu
     })
 }
 
-/// Size from which copying or checking data would delay the heartbeats of a busy server, and so runs [`aside`].
+/// Copying or checking this much data would delay the heartbeats of a busy server, so it uses [`run_blocking`].
 pub(crate) const LONG_BYTES: usize = 8 << 20;
 
-/// Does `work` on this thread and has the runtime go on with another, where `is_long`: whoever else is served here does not
-/// wait for it.
+/// Runs `work`; if `is_long`, in `block_in_place`, so that other tasks keep running.
 pub(crate) fn aside<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     let has_others = || Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread);
     if is_long && has_others() {

@@ -1,4 +1,4 @@
-//! Connections that must log in and have not: how many there are, and from which addresses. Refuses nobody by itself.
+//! Counts connections that still have to log in, in total and by address. Callers enforce the limits.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::server::Server;
 
-/// Ports that share one count. Servers are counted apart, so that a flood of clients cannot split a cluster.
+/// Listeners that share one count. Routes and gateways are counted separately, so that a flood of clients cannot
+/// partition a cluster.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Ports {
     /// Clients, WebSocket, MQTT and leaf nodes.
@@ -70,7 +71,7 @@ impl Slot {
         Self::count(server, Ports::Clients, address)
     }
 
-    /// Counts a connection from `address` to `ports`, if it is within the limits.
+    /// Counts a connection from `address` in `group`, if it is within the limits.
     pub(crate) fn try_take(server: &Arc<Server>, ports: Ports, address: IpAddr) -> Option<Self> {
         let live = server.live.load();
         let fits = server

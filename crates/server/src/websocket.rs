@@ -1,6 +1,5 @@
-//! The port for WebSocket clients, MQTT and leaf nodes: does the TLS handshake, reads the request that opens a WebSocket, and
-//! hands the connection to its service. After that it is a connection like any other, with its bytes in frames
-//! (`conn/io/websocket.rs`).
+//! The WebSocket listener for clients, MQTT and leaf nodes: performs the TLS handshake and the HTTP upgrade, then hands
+//! the connection to the service that its path selects. Framing is in `conn/io/websocket.rs`.
 
 mod head;
 
@@ -26,13 +25,13 @@ use crate::unauthenticated::Slot;
 use crate::{clock, leaf, mqtt};
 use head::Head;
 
-/// Connections at a time without a complete request. Beyond it the oldest is closed.
+/// Maximum number of concurrent handshakes. Above it, the oldest is aborted.
 const OPENING_MAX: usize = 4096;
-/// Length of the list at which finished ones are first taken out.
+/// List length at which finished handshakes are first swept.
 const OPENING_MIN: usize = 64;
-/// Says where a proxy saw the client.
+/// The header in which a proxy reports the client's address.
 const FORWARDED: &str = "X-Forwarded-For";
-/// Answer to a client that does without TLS where it is needed, as of Go's HTTP server.
+/// The response to plain HTTP on a TLS listener, as Go's HTTP server sends it.
 const NOT_TLS: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
 
 /// Service that a WebSocket is opened for, by the end of its path.
@@ -56,10 +55,10 @@ impl Service {
     }
 }
 
-/// Opens the port, if there is one.
+/// Binds the WebSocket listener, if configured.
 ///
 /// # Errors
-/// A text for the log.
+/// A log message.
 pub(crate) fn listen(server: &Server) -> Result<Option<Listener>, String> {
     let live = server.live.load();
     let Some(port) = &live.tls.websocket else {
@@ -78,7 +77,7 @@ pub(crate) fn listen(server: &Server) -> Result<Option<Listener>, String> {
     Ok(Some(listener))
 }
 
-/// Accepts WebSocket clients until the server ends.
+/// Accepts WebSocket clients until the task is aborted.
 pub(crate) async fn accept(server: Arc<Server>, listener: Option<Listener>) {
     let Some(mut listener) = listener else {
         return pending().await;
@@ -103,11 +102,11 @@ pub(crate) async fn accept(server: Arc<Server>, listener: Option<Listener>) {
     }
 }
 
-/// Connections whose request is not there yet, oldest first, and some that are through.
+/// Handshake tasks, oldest first. May include finished ones until the next sweep.
 #[derive(Debug, Default)]
 struct Openings {
     tasks: VecDeque<AbortHandle>,
-    /// Length at which finished ones are taken out next.
+    /// Length that triggers the next sweep.
     full: usize,
 }
 
@@ -126,7 +125,7 @@ impl Openings {
     }
 }
 
-/// Opens a WebSocket in the time that there is for it.
+/// Runs the TLS handshake and the HTTP upgrade within the handshake timeout.
 async fn open(server: Arc<Server>, incoming: Incoming, budget: Arc<Semaphore>) {
     let live = server.live.load_full();
     let Some(port) = &live.tls.websocket else { return };
@@ -148,7 +147,7 @@ async fn open(server: Arc<Server>, incoming: Incoming, budget: Arc<Semaphore>) {
     let head = Head::new(visit.pre_auth_bytes_max, budget);
     let service = match timeout_at(deadline, visit.welcome(&port.options, head)).await {
         Ok(Ok(service)) => service,
-        // The log says why, unless the client just went.
+        // The cause was logged, unless the client just disconnected.
         Ok(Err(_)) => return,
         Err(_) => return tracing::debug!("{address} - websocket handshake timeout"),
     };
@@ -161,18 +160,18 @@ async fn open(server: Arc<Server>, incoming: Incoming, budget: Arc<Semaphore>) {
     }
 }
 
-/// A connection that may become a WebSocket.
+/// A connection before its WebSocket upgrade.
 #[derive(Debug)]
 struct Visit {
     io: Io,
     address: SocketAddr,
-    /// Whether clients that speak MQTT are served.
+    /// Whether MQTT is enabled.
     has_mqtt: bool,
     pre_auth_bytes_max: usize,
 }
 
 impl Visit {
-    /// Answers requests until one opens a WebSocket.
+    /// Responds to HTTP requests until one upgrades the connection.
     async fn welcome(&self, options: &WebSocket, mut head: Head) -> io::Result<Service> {
         loop {
             match self.look(&head, options) {
@@ -218,7 +217,7 @@ impl Visit {
         Err(ErrorKind::ConnectionAborted.into())
     }
 
-    /// Decides on the first request in `head`.
+    /// Handles the first request in `head`.
     fn look(&self, head: &Head, options: &WebSocket) -> Verdict {
         let mut answer = Vec::new();
         let request = match head.request() {
@@ -231,7 +230,7 @@ impl Visit {
         };
         let why = match judge(&request, options, self) {
             Ok(opened) if request.len == head.len() => return Verdict::Opened(opened),
-            // It would have to be read as frames, which nobody has agreed to yet.
+            // The extra data would have to be read as frames, before the upgrade was confirmed.
             Ok(_) => "client sent data before handshake is complete".into(),
             Err(refusal) => {
                 refusal.encode(Some(&request), &clock::http_date(), &mut answer);
@@ -247,20 +246,20 @@ impl Visit {
     }
 }
 
-/// Decision on the bytes that a client has sent.
+/// The result of handling the client's input.
 #[derive(Debug)]
 enum Verdict {
-    /// More has to come.
+    /// The request is incomplete.
     Incomplete,
-    /// It has its WebSocket.
+    /// The upgrade is accepted.
     Opened(Answer),
-    /// It may try again, behind the bytes that are used.
+    /// The request of `used` bytes is rejected; the client may send another.
     Refused { answer: Vec<u8>, used: usize },
-    /// It has to go.
+    /// The request is rejected, and the connection must be closed.
     Ended { answer: Vec<u8> },
 }
 
-/// The answer to a WebSocket upgrade request, and the request's details about the client.
+/// An accepted upgrade: the HTTP response, the negotiated parameters and the selected service.
 #[derive(Debug)]
 struct Answer {
     head: Vec<u8>,
@@ -268,7 +267,7 @@ struct Answer {
     service: Service,
 }
 
-/// Decides whether `request` opens a WebSocket.
+/// Validates `request` as a WebSocket upgrade.
 fn judge(request: &Request<'_>, options: &WebSocket, visit: &Visit) -> Result<Answer, Refusal> {
     let service = Service::at(request.path());
     if service == Service::Mqtt && !visit.has_mqtt {

@@ -1,5 +1,5 @@
-//! Open requests of other accounts to an account's services. Each has its own reply subject, which leads back to the
-//! requester.
+//! Pending requests from other accounts to an account's services. Each gets a generated `_R_.` reply subject, which
+//! maps back to the requester's account and reply subject.
 
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
@@ -17,35 +17,35 @@ use crate::router::sub::Sub;
 
 /// Prefix of reply subjects for requests from other accounts.
 pub(crate) const PREFIX: &[u8] = b"_R_.";
-/// Suffix of reply subjects for timed requests.
+/// Suffix of reply subjects for requests whose latency is tracked.
 const TIMED: &[u8] = b".T";
 /// Suffix of reply subjects in fast batches.
 const FAST_BATCH: &[u8] = b".$FI";
-/// Tokens of such a reply subject that describe the message, with the suffix.
+/// Number of trailing tokens, including the suffix, that describe the message in a fast batch reply subject.
 const FAST_BATCH_TOKENS: usize = 6;
-/// Length of each further token.
+/// Length of each random token in a reply subject.
 const LETTERS: usize = 6;
-/// Time for answers unless the export sets one, nanoseconds.
+/// Response threshold unless the export sets one, nanoseconds.
 const THRESHOLD_NS: u64 = 120 * 1_000_000_000;
-/// Number of open requests at which late ones are removed.
+/// Number of pending requests at which expired ones are first swept.
 const SWEEP_MIN: usize = 1024;
-/// Most open requests; above it the older half is dropped.
+/// Maximum number of pending requests; at this limit the older half is dropped.
 const WAITING_MAX: usize = 1 << 20;
 
-/// An open request.
+/// A request that waits for a response.
 #[derive(Debug, Clone)]
 pub(crate) struct Expected {
     /// The requester's account.
     pub(crate) account: Arc<Account>,
     /// The requester's reply subject.
     pub(crate) reply: Box<[u8]>,
-    /// Expected number of answers.
+    /// Whether one or several responses are expected.
     pub(crate) responses: Responses,
-    /// Measures how long the answer takes.
+    /// Latency measurement, if the request is sampled.
     pub(crate) timed: Option<Box<Timed>>,
-    /// Time for answers, nanoseconds.
+    /// How long to wait for a response, nanoseconds.
     threshold_ns: u64,
-    /// Time of the request, or of its last answer.
+    /// Time of the request, or of its last response.
     since_ns: u64,
 }
 
@@ -66,7 +66,7 @@ impl Expected {
         }
     }
 
-    /// Time for the answer to a follow-up request.
+    /// The response threshold, which a follow-up request inherits.
     pub(crate) const fn threshold_ns(&self) -> u64 {
         self.threshold_ns
     }
@@ -80,19 +80,19 @@ impl Expected {
 struct Table {
     /// Requests by reply subject.
     expected: HashMap<Box<[u8]>, Expected>,
-    /// Number of requests at which late ones are removed next.
+    /// Number of requests that triggers the next sweep.
     sweep_at: usize,
-    /// Whether timed requests are watched.
+    /// Whether a task monitors the latency-tracked requests for timeouts.
     is_watched: bool,
 }
 
 impl Table {
-    /// Removes late requests, and the older half if there are too many.
+    /// Removes expired requests, and the older half if there are too many.
     fn sweep(&mut self, now: u64) {
         if self.expected.len() < self.sweep_at.max(SWEEP_MIN) {
             return;
         }
-        // Timed requests stay until they are reported.
+        // Latency-tracked requests stay until their timeout is reported.
         self.expected
             .retain(|_, expected| expected.timed.is_some() || !expected.is_late(now));
         if self.expected.len() >= WAITING_MAX {
@@ -106,16 +106,16 @@ impl Table {
     }
 }
 
-/// Open requests to an account's services.
+/// Pending requests to an account's services.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
-    /// Prefix of this server's reply subjects, once there was a request.
+    /// Prefix of this server's reply subjects, created at the first request.
     prefix: OnceLock<Box<[u8]>>,
     table: Mutex<Table>,
 }
 
 impl Answers {
-    /// The open request with the reply subject `subject`.
+    /// Returns the pending request with the reply subject `subject`.
     pub(crate) fn expected(&self, subject: &[u8]) -> Option<Expected> {
         let prefix = self.prefix.get()?;
         if !subject.starts_with(prefix) {
@@ -126,7 +126,7 @@ impl Answers {
         (!expected.is_late(clock::mono())).then(|| expected.clone())
     }
 
-    /// Takes an answer on `subject`: returns its request, which the last answer closes.
+    /// Records a response on `subject` and returns its request. The last response removes the request.
     pub(crate) fn take(&self, subject: &[u8], is_empty: bool) -> Option<Expected> {
         let now = clock::mono();
         let mut table = self.table.lock();
@@ -139,7 +139,7 @@ impl Answers {
         Some(expected.clone())
     }
 
-    /// Notes the `responder` on another server whose answer on `subject` comes next.
+    /// Records the `responder` on another server whose response on `subject` arrives next.
     pub(crate) fn note_responder(&self, subject: &[u8], responder: ClientInfo) {
         let mut table = self.table.lock();
         let expected = table.expected.get_mut(subject);
@@ -148,19 +148,19 @@ impl Answers {
         }
     }
 
-    /// Begins to watch timed requests; returns `false` if a task does already.
+    /// Marks the timeout monitor as running. Returns `false` if it already is.
     pub(crate) fn begin_watch(&self) -> bool {
         !std::mem::replace(&mut self.table.lock().is_watched, true)
     }
 
-    /// Whether there are timed requests to watch; otherwise the watch ends.
+    /// Whether any latency-tracked request is pending. If not, marks the timeout monitor as stopped.
     pub(crate) fn is_watched(&self) -> bool {
         let mut table = self.table.lock();
         table.is_watched = table.expected.values().any(|expected| expected.timed.is_some());
         table.is_watched
     }
 
-    /// Takes timed requests with a late answer, or whose requester has unsubscribed.
+    /// Removes and returns the latency-tracked requests that timed out or whose requester has unsubscribed.
     pub(crate) fn overdue(&self) -> Vec<(Timed, Status)> {
         let now = clock::mono();
         let (mut overdue, mut heard) = (Vec::new(), Vec::new());
@@ -176,7 +176,7 @@ impl Answers {
                 left.filter(|(_, expected)| expected.timed.as_ref().is_some_and(|timed| timed.is_heard));
             heard.extend(left.map(|(subject, expected)| (subject.clone(), expected.clone())));
         }
-        // The requester's account has its own table, and only one is locked at a time.
+        // Checked without the lock: the requester's account has its own table, and only one may be locked at a time.
         for (subject, expected) in heard {
             if !expected.account.has_interest(&expected.reply, None)
                 && let Some(timed) = self.forget(&subject)
@@ -187,18 +187,18 @@ impl Answers {
         overdue
     }
 
-    /// Removes the request on `subject`; returns its timer if it had one.
+    /// Removes the request on `subject`, and returns its latency sample if it had one.
     pub(crate) fn forget(&self, subject: &[u8]) -> Option<Timed> {
         let expected = self.table.lock().expected.remove(subject)?;
         expected.timed.map(|timed| *timed)
     }
 
-    /// Whether `subject` is the reply subject of a request that another server times.
+    /// Whether `subject` is the reply subject of a request whose latency another server tracks.
     pub(crate) fn are_timed_elsewhere(&self, subject: &[u8]) -> bool {
         subject.ends_with(TIMED) && subject.starts_with(PREFIX) && !self.are_on(subject)
     }
 
-    /// Whether `subject` is a reply subject of this server.
+    /// Whether `subject` is a reply subject that this server generated.
     pub(crate) fn are_on(&self, subject: &[u8]) -> bool {
         subject.starts_with(PREFIX)
             && self
@@ -214,8 +214,8 @@ fn letters(out: &mut Vec<u8>) {
     out.extend_from_slice(token.as_bytes());
 }
 
-/// The end of `reply` from which a stream reads the position of a message in its fast batch, if it is of one. Of a reply
-/// with too few tokens only the suffix is left, so that the stream refuses it too.
+/// The tail of `reply` that holds a message's position in its fast batch, if it is part of one. If the reply has too
+/// few tokens, only the suffix is returned, so that the stream still rejects it.
 fn batch_position(reply: &[u8]) -> Option<&[u8]> {
     if !reply.ends_with(FAST_BATCH) {
         return None;
@@ -228,7 +228,7 @@ fn batch_position(reply: &[u8]) -> Option<&[u8]> {
 }
 
 impl Account {
-    /// Creates the reply subject that leads an answer to `expected`.
+    /// Registers `pending` and returns a new reply subject that routes responses to it.
     pub(crate) fn expect(&self, expected: Expected) -> Vec<u8> {
         let prefix = self.answers.prefix.get_or_init(|| {
             let mut prefix = PREFIX.to_vec();

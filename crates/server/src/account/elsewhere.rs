@@ -1,5 +1,5 @@
-//! Connections of an account on other servers, which count against its limits too. Each server reports its own in the system
-//! account, at every change and every 30 s.
+//! An account's connections on other servers, which also count against its limits. Each server reports its counts in
+//! the system account, on every change and every 30 s.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,15 +15,12 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 use crate::server::Server;
 
-/// Age at which a report counts no more: its server has missed three.
+/// A report expires at this age, when its server has missed three reports.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(90);
 
-/// Numbers of connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Connections {
-    /// Clients.
     pub(crate) clients: u64,
-    /// Leaf nodes.
     pub(crate) leaf_nodes: u64,
 }
 
@@ -43,7 +40,7 @@ struct Reporter {
     cluster: String,
 }
 
-/// The last report of each server, by its id.
+/// The latest report of each server, by server id.
 #[derive(Debug, Default)]
 pub(crate) struct Elsewhere {
     reports: Mutex<HashMap<String, (Report, Instant)>>,
@@ -51,7 +48,8 @@ pub(crate) struct Elsewhere {
 }
 
 impl Elsewhere {
-    /// Sums the reports of servers that are still there, so that clients of a lost server can connect to another one at once.
+    /// Sums the reports of servers that are still connected, so that clients of a failed server can reconnect to
+    /// another one immediately.
     pub(crate) fn count(&self, server: &Server) -> Connections {
         let mut sum = Connections::default();
         if !self.is_followed.load(Ordering::Relaxed) {
@@ -73,7 +71,7 @@ impl Elsewhere {
     }
 }
 
-/// Takes the reports on one account.
+/// Receives the reports for one account.
 #[derive(Debug)]
 struct Reports(Arc<Account>);
 
@@ -88,7 +86,7 @@ impl Service for Reports {
     }
 }
 
-/// Subscribes to the reports on accounts that limit their connections. Others cost no traffic between servers.
+/// Subscribes to the reports for accounts with connection limits. Other accounts cause no traffic between servers.
 pub(crate) fn follow(server: &Server) {
     let is_alone = server.cluster.get().is_none() && server.gateways.get().is_none();
     let Some(system) = server.accounts.get(server.system_account()).filter(|_| !is_alone) else {

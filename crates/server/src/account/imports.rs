@@ -1,5 +1,5 @@
-//! Active imports. An imported service has a subscription in the importing account; each subscription to an imported
-//! stream has a shadow in the exporting account. `natterjack-auth` decides which imports are allowed.
+//! Active imports. A service import has a subscription in the importing account; each subscription to an imported
+//! stream has a shadow subscription in the exporting account. `natterjack-auth` decides which imports are allowed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,26 +15,22 @@ use crate::router::sub::{Sub, SubRef, Target};
 
 /// Subject of JetStream's account info.
 const API_INFO: &[u8] = b"$JS.API.INFO";
-/// Subjects that the server answers in every account, and that cannot be imported.
+/// Subject prefixes that the server handles in every account, and that cannot be imported.
 const OF_SERVER: [&[u8]; 2] = [b"$SYS.", b"$JS.API."];
 
 /// An imported service.
 #[derive(Debug)]
 pub(crate) struct Service {
-    /// The import.
     pub(crate) import: ServiceImport,
-    /// The account that has the service.
     pub(crate) exporter: Arc<Account>,
-    /// Whether it is used only while this server has no JetStream.
+    /// Whether the import is used only while this server has no JetStream.
     pub(crate) replaces_jetstream: bool,
 }
 
 /// An imported stream.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    /// The import.
     pub(crate) import: StreamImport,
-    /// The account that has the stream.
     pub(crate) exporter: Arc<Account>,
 }
 
@@ -53,15 +49,15 @@ struct State {
 /// Imports of one account.
 #[derive(Debug, Default)]
 pub(crate) struct Imports {
-    /// Whether there are or were imported streams, checked for each subscription.
+    /// Whether the account has ever imported a stream: a fast check for each new subscription.
     has_streams: AtomicBool,
-    /// Whether another account answers requests about JetStream.
+    /// Whether the JetStream API is imported from another account.
     has_api: AtomicBool,
     state: Mutex<State>,
 }
 
-/// Whether `sub` gets messages of imported streams. Those of routes and imports do not: other servers import by
-/// themselves.
+/// Whether `sub` receives messages from stream imports. Subscriptions of routes, gateways and imports do not: other
+/// servers apply their own imports.
 fn hears_streams(sub: &Sub) -> bool {
     match &sub.target {
         Target::Client(_) | Target::Mqtt(_) | Target::Leaf(_) => true,
@@ -70,7 +66,8 @@ fn hears_streams(sub: &Sub) -> bool {
     }
 }
 
-/// Creates shadows of `sub` in the exporting accounts. Keeps valid ones of `before`.
+/// Creates shadows of `sub` in the exporting accounts. Reuses those in `previous` that are still valid, and removes the
+/// rest.
 fn follow(importer: &Account, streams: &[Arc<Stream>], sub: &Arc<Sub>, mut before: Shadows) -> Shadows {
     let mut shadows = Shadows::new();
     for stream in streams {
@@ -112,7 +109,7 @@ impl Imports {
         }
         let mut state = self.state.lock();
         let State { streams, shadows, .. } = &mut *state;
-        // It may have ended meanwhile, or a reload has created them.
+        // The subscription may have been closed in the meantime, or a reload may have created its shadows.
         if sub.closed.load(Ordering::Relaxed) || shadows.contains_key(&sub.id) {
             return;
         }
@@ -122,16 +119,16 @@ impl Imports {
         }
     }
 
-    /// Removes the shadows of `sub`, which has ended.
+    /// Removes the shadows of the closed subscription `sub`.
     pub(super) fn left(&self, sub: &Sub) {
-        // Shadows have no shadows: while one account is locked, no other is waited for.
+        // Shadows have no shadows, so no account's lock is taken while another account's is held.
         if self.has_streams.load(Ordering::Acquire) && hears_streams(sub) {
             let shadows = self.state.lock().shadows.remove(&sub.id);
             end(shadows.unwrap_or_default());
         }
     }
 
-    /// Whether another account answers requests about JetStream.
+    /// Whether the JetStream API is imported from another account.
     pub(crate) fn has_api(&self) -> bool {
         self.has_api.load(Ordering::Relaxed)
     }
@@ -210,7 +207,7 @@ impl Imports {
 }
 
 impl Accounts {
-    /// Applies `links`. Unchanged imports miss no message.
+    /// Applies the exports and imports in `links`. Unchanged imports lose no messages.
     pub(crate) fn link(&self, links: &Links) {
         let nothing = Linked::default();
         for account in self.all() {

@@ -1,4 +1,4 @@
-//! Accounts: subject spaces shared by users, each with its routing table. Does not decide who may connect.
+//! Accounts: isolated subject spaces, each with its own sublist. Authentication is in `login`.
 
 pub(crate) mod answers;
 pub(crate) mod elsewhere;
@@ -38,14 +38,13 @@ pub(crate) const SYSTEM_ACCOUNT: &str = "$SYS";
 /// Counters of one direction of an account's traffic.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    /// Messages.
     pub(crate) messages: AtomicU64,
     /// Payload bytes.
     pub(crate) bytes: AtomicU64,
 }
 
 impl Traffic {
-    /// Adds the counts of a lane.
+    /// Adds the counts of a dispatcher.
     pub(crate) fn add(&self, count: Count) {
         self.messages.fetch_add(count.messages, Ordering::Relaxed);
         self.bytes.fetch_add(count.bytes, Ordering::Relaxed);
@@ -70,21 +69,19 @@ impl Traffic {
 
 /// Watches the interest in a subject.
 pub(crate) trait Watcher: Send + Sync + std::fmt::Debug {
-    /// Called when a possible subscriber came or went.
+    /// Called when a subscription that may match was added or removed.
     fn on_change(&self);
 }
 
 /// A watcher and its key.
 type Watching = (u64, Arc<dyn Watcher>);
 
-/// One account: a space of subjects.
+/// An account: an isolated subject space.
 #[derive(Debug)]
 pub(crate) struct Account {
-    /// Its name.
     pub(crate) name: Arc<str>,
-    /// Name in its JWT, if it has one.
+    /// Display name from the account's JWT, if it has one.
     tag: ArcSwapOption<String>,
-    /// Its subscriptions.
     pub(crate) sublist: RwLock<Sublist<SubRef>>,
     /// Changes with every change of `sublist`, so that caches can be checked without the lock.
     pub(crate) generation: Arc<AtomicU64>,
@@ -96,9 +93,9 @@ pub(crate) struct Account {
     pub(crate) interest: OnceLock<Interest>,
     /// Interest exchanged with other clusters; empty without gateways.
     pub(crate) gateways: OnceLock<gateway::interest::Interest>,
-    /// Requesters in other clusters.
+    /// Gateway reply subjects of requesters in other clusters.
     pub(crate) askers: gateway::replies::Replies,
-    /// Its connections to leaf nodes and hubs.
+    /// Connections to leaf nodes and hubs.
     pub(crate) leafs: Leafs,
     /// Messages that wait for the next leader of their stream.
     pub(crate) deferrals: Deferrals,
@@ -108,9 +105,9 @@ pub(crate) struct Account {
     mapped: AtomicBool,
     /// Destination of W3C traces.
     pub(crate) trace: ArcSwapOption<MessageTrace>,
-    /// Whether it is only here for the interest of other servers, which had it first.
+    /// Whether the account is not configured here, and exists only to track the interest of other servers.
     pub(crate) is_placeholder: AtomicBool,
-    /// Its connections on other servers.
+    /// Connection counts reported by other servers.
     pub(crate) elsewhere: Elsewhere,
     /// Connected clients.
     pub(crate) clients: AtomicI64,
@@ -122,26 +119,26 @@ pub(crate) struct Account {
     pub(crate) received: Traffic,
     /// Sent to other servers of the cluster.
     pub(crate) to_routes: Traffic,
-    /// Received from them.
+    /// Received from other servers of the cluster.
     pub(crate) from_routes: Traffic,
     /// Clients disconnected as slow consumers.
     pub(crate) slow_consumers: AtomicU64,
     /// Limits of connections, subscriptions and payloads.
     pub(crate) limits: Mutex<AccountLimits>,
-    /// Subjects of other accounts.
+    /// Streams and services imported from other accounts.
     pub(crate) imports: Imports,
-    /// Open requests of other accounts to its services.
+    /// Pending requests from other accounts to this account's services.
     pub(crate) answers: Answers,
-    /// Inbox for auth callouts, if a service in this account decides about logins.
+    /// Inbox for auth callout responses, if the callout service runs in this account.
     pub(crate) inbox: OnceLock<Arc<Inbox>>,
 }
 
 /// Limits of an account; `None` is unlimited.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AccountLimits {
-    /// Client connections at a time.
+    /// Concurrent client connections.
     pub(crate) max_connections: Option<u64>,
-    /// Connections of leaf nodes at a time.
+    /// Concurrent leaf node connections.
     pub(crate) max_leaf_nodes: Option<u64>,
     /// Subscriptions per connection.
     pub(crate) max_subscriptions: Option<u64>,
@@ -208,8 +205,8 @@ impl Account {
         self.leafs.map(&mappings);
     }
 
-    /// Whether `subject` has interest; with `group` in that queue group. Reply subjects for other accounts have
-    /// interest while the requester does.
+    /// Whether `subject` has interest; with `group`, in that queue group. The reply subject of an imported request has
+    /// interest as long as the requester's own reply subject does.
     pub(crate) fn has_interest(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
         if self.answers.are_on(subject) {
             let expected = self.answers.expected(subject);
@@ -226,8 +223,8 @@ impl Account {
         found.queues.iter().any(|q| *q.name == *group)
     }
 
-    /// Whether there is a subscription to exactly this subject; with `group` in that queue group, else in none.
-    /// Wildcards do not count, since monitoring clients use them.
+    /// Whether there is a subscription to exactly `subject`: in the queue group `group`, or else outside any group.
+    /// Wildcard subscriptions do not count, since monitoring clients use them.
     pub(crate) fn is_subscribed(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
         let exact = |sub: &SubRef| *sub.0.subject == *subject;
         let found = self.sublist.read().matches(subject);
@@ -266,7 +263,7 @@ impl Account {
         }
     }
 
-    /// Tells routes to send nothing more for `sub`. Until it is removed, it still takes what is on its way.
+    /// Withdraws the interest of `sub` from routes. Until it is removed, it still receives messages that are in flight.
     pub(crate) fn withdraw(&self, sub: &Sub) {
         self.leave_routes(sub);
         self.deferrals.leaving(sub);
@@ -280,7 +277,7 @@ impl Account {
         }
     }
 
-    /// Tells leaf nodes and gateways that `sub` has ended.
+    /// Withdraws the interest of the closed `sub` from leaf nodes and gateways.
     pub(crate) fn end_announcement(&self, sub: &Sub) {
         if let Some(gateways) = self.gateways.get().filter(|_| marked_stream(sub).is_none()) {
             gateways.left(sub);
@@ -288,7 +285,7 @@ impl Account {
         self.leafs.left(sub, |_| true);
     }
 
-    /// Notifies other servers and watchers that `sub` has ended.
+    /// Notifies other servers and watchers that `sub` was removed.
     fn left(&self, sub: &Arc<Sub>) {
         self.uncounted.left(sub);
         self.leave_routes(sub);
@@ -297,7 +294,7 @@ impl Account {
             gateways.left(sub);
         }
         if self.deferrals.keeps_announced(sub) {
-            // A hub's messages cannot wait here: they never go on by a route.
+            // Messages from a hub cannot be deferred here, because they are never forwarded over a route.
             self.leafs.left(sub, |leaf| leaf.is_spoke);
         } else {
             self.end_announcement(sub);
@@ -372,7 +369,7 @@ impl Account {
 #[derive(Debug, Default)]
 pub(crate) struct Accounts {
     by_name: RwLock<HashMap<Arc<str>, Arc<Account>>>,
-    /// Held while an account is added to a running server, until routes and gateways know it.
+    /// Held while an account is added to a running server, until routes and gateways have registered it.
     pub(crate) adding: Mutex<()>,
 }
 
@@ -382,18 +379,16 @@ impl Accounts {
         self.by_name.read().get(name).cloned()
     }
 
-    /// The account called `name`, if connections can log in to it.
+    /// The account called `name`, unless it is a placeholder that connections cannot log in to.
     pub(crate) fn configured(&self, name: &str) -> Option<Arc<Account>> {
         self.get(name)
             .filter(|account| !account.is_placeholder.load(Ordering::Acquire))
     }
 
-    /// Number of accounts.
     pub(crate) fn count(&self) -> usize {
         self.by_name.read().len()
     }
 
-    /// Adds an account.
     pub(crate) fn add(&self, account: Account) -> Arc<Account> {
         let account = Arc::new(account);
         let name = Arc::clone(&account.name);

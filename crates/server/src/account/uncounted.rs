@@ -1,4 +1,4 @@
-//! Entries of a routing table that nats-server does not have, and that subscription counts therefore leave out.
+//! Sublist entries that nats-server does not have, and that are therefore excluded from subscription counts.
 
 use std::collections::HashSet;
 
@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use crate::router::across::Across;
 use crate::router::sub::{Sub, Target};
 
-/// Prefix and suffix of the subscriptions that a stream has for all its consumers together, even without any.
+/// Prefix and suffix of the wildcard subscriptions that a stream holds for all its consumers, even if it has none.
 const OF_ALL_CONSUMERS: [(&[u8], &[u8]); 4] = [
     (b"$JS.ACK.", b".*.*.*.*.*.*"),
     (b"$JS.ACK.", b".*.*.*.*.*.*.>"),
@@ -20,7 +20,8 @@ fn is_of_stream(subject: &[u8]) -> bool {
     forms.any(|(prefix, suffix)| subject.starts_with(prefix) && subject.ends_with(suffix))
 }
 
-/// Whether a route's interest in `subject` counts. nats-server imports the API into each account, and announces no imports.
+/// Whether a route's interest in `subject` is counted. nats-server imports the JetStream API into each account, and
+/// does not send imports to routes.
 pub(crate) fn is_counted_on_route(subject: &[u8]) -> bool {
     !is_of_stream(subject) && subject != b"$JS.API.>"
 }
@@ -29,7 +30,7 @@ pub(crate) fn is_counted_on_route(subject: &[u8]) -> bool {
 pub(crate) fn is_counted(sub: &Sub) -> bool {
     match &sub.target {
         Target::Client(_) | Target::Mqtt(_) | Target::Across(Across::Answer) => true,
-        // nats-server keeps the interest of other clusters apart; /gatewayz shows it.
+        // nats-server tracks gateway interest separately; /gatewayz shows it.
         Target::Gateway(_) => false,
         Target::Across(Across::Request(service)) => !service.replaces_jetstream,
         Target::Across(Across::Stream(imported)) => is_counted(&imported.sub),
@@ -38,7 +39,7 @@ pub(crate) fn is_counted(sub: &Sub) -> bool {
     }
 }
 
-/// The ids of such entries in one account. A set, since a subscription may be removed twice.
+/// The ids of an account's uncounted subscriptions. A set, since a subscription may be removed twice.
 #[derive(Debug, Default)]
 pub(super) struct Uncounted(Mutex<HashSet<u64>>);
 

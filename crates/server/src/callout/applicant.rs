@@ -1,4 +1,4 @@
-//! A client or leaf node about which an authorization service decides: the request about it, and the meaning of the answer.
+//! Builds the auth callout request for a client or leaf node, and validates the response.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::server::Server;
 use crate::tls::Endpoint;
 use crate::{clock, mqtt, tls};
 
-/// Takes texts without a character out of `fields`.
+/// Removes null values and empty strings from `fields`.
 fn given(fields: Value) -> Value {
     match fields {
         Value::Object(fields) => fields
@@ -44,7 +44,7 @@ fn configured(options: &Options, account: &str) -> Option<Home> {
     })
 }
 
-/// The account `name` as the service's answer needs it.
+/// Looks up the account `name` in which a callout response places its user.
 pub(crate) fn home(live: &Live, name: &str) -> Option<Home> {
     let Some(trust) = &live.trust else {
         return configured(&live.options, name);
@@ -55,31 +55,31 @@ pub(crate) fn home(live: &Live, name: &str) -> Option<Home> {
     })
 }
 
-/// Why an answer admits nobody.
+/// Why a callout did not authorize the client.
 #[derive(Debug)]
 pub(crate) struct Rejection {
     /// The reason for the log; empty if the service timed out.
     pub(crate) text: String,
-    /// An account that the answer names and this server lacks.
+    /// An account that the response names and this server has not loaded.
     pub(crate) missing: Option<String>,
 }
 
-/// A connection that wants to log in.
+/// A connection that an auth callout has to authorize.
 pub(crate) struct Applicant<'a> {
     pub(crate) server: &'a Arc<Server>,
     pub(crate) live: &'a Live,
     pub(crate) conn: &'a Conn,
-    /// The nonce that it was asked to sign.
+    /// The nonce that the client was asked to sign.
     pub(crate) nonce: &'a str,
-    /// TLS of the port that it came by.
+    /// TLS settings of the listener that accepted the connection.
     pub(crate) endpoint: Option<&'a Endpoint>,
-    /// Whether it comes through a trusted proxy.
+    /// Whether the connection comes through a trusted proxy.
     pub(crate) is_proxied: bool,
 }
 
 impl Applicant<'_> {
-    /// Asks `service` to decide; `None` if it cannot be asked, as the log says. In operator mode `admission` holds the
-    /// claims of the applicant's token.
+    /// Sends the authorization request to `service`. On failure, logs the cause and returns `None`. In operator mode,
+    /// `admission` holds the claims of the client's JWT.
     pub(crate) fn inquire(
         &self,
         service: Service,
@@ -106,7 +106,7 @@ impl Applicant<'_> {
         Some(Inquiry::send(self.server, &account, question, &request, within))
     }
 
-    /// Judges the `answer` to `inquiry`; `None` means the service timed out.
+    /// Validates the `response` to `callout`; `None` means the service timed out.
     pub(crate) fn judge(&self, inquiry: &Inquiry, answer: Option<&[u8]>) -> Result<Approval, Rejection> {
         let question = &inquiry.question;
         let client = Presented {

@@ -1,4 +1,4 @@
-//! Pieces of a connection's backlog: copied or shared bytes, and writing them to the socket.
+//! The chunks of a connection's outbound backlog, copied or shared, and the vectored write that sends them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -8,13 +8,13 @@ use bytes::Bytes;
 
 use super::io::Io;
 
-/// Most iovecs handed to one `writev`.
+/// Maximum number of iovecs in one `writev`.
 const IOV_MAX: usize = 256;
-/// Buffers kept per worker thread for connections with output to queue.
+/// Maximum number of pooled buffers per worker thread.
 const POOL_BUFFERS_MAX: usize = 64;
-/// A pooled queue has room for this many chunks at most.
+/// Queues with a larger capacity, in chunks, are not pooled.
 const POOL_QUEUE_MAX: usize = 1024;
-/// A pooled buffer keeps at most this capacity, bytes.
+/// Buffers with a larger capacity, in bytes, are not pooled.
 const POOL_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 thread_local! {
@@ -22,12 +22,12 @@ thread_local! {
     static QUEUES: RefCell<Vec<VecDeque<Chunk>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// An empty queue of chunks.
+/// Returns an empty chunk queue, from the pool if possible.
 pub(super) fn queue_take() -> VecDeque<Chunk> {
     QUEUES.with_borrow_mut(Vec::pop).unwrap_or_default()
 }
 
-/// Keeps an emptied queue for the next flush.
+/// Returns an emptied queue to the pool.
 pub(super) fn queue_give(queue: VecDeque<Chunk>) {
     if !queue.is_empty() || queue.capacity() == 0 || queue.capacity() > POOL_QUEUE_MAX {
         return;
@@ -76,7 +76,7 @@ impl Chunk {
 
 /// Progress of a write.
 pub(super) struct Progress {
-    /// Bytes the socket took.
+    /// Total bytes written.
     pub(super) taken: usize,
     /// Bytes of the first remaining chunk that were written.
     pub(super) written: usize,

@@ -1,6 +1,6 @@
-//! Why connections end, in the words monitoring uses.
+//! The reasons for closing a connection, with the texts that monitoring reports.
 
-/// Why a connection ended.
+/// Why a connection was closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CloseReason {
     /// The client closed the connection.
@@ -11,7 +11,7 @@ pub(crate) enum CloseReason {
     TlsHandshakeFailure,
     /// Credentials refused.
     AuthenticationFailure,
-    /// Its backlog exceeded `max_pending`.
+    /// The outbound backlog exceeded `max_pending`.
     SlowConsumerPendingBytes,
     /// A write missed its deadline.
     SlowConsumerWriteDeadline,
@@ -21,11 +21,11 @@ pub(crate) enum CloseReason {
     ReadError,
     /// The client sent bytes that do not parse.
     ParseError,
-    /// It did not answer pings.
+    /// The other side did not answer pings.
     StaleConnection,
-    /// It violated the protocol.
+    /// The other side violated the protocol.
     ProtocolViolation,
-    /// It asked for an unknown protocol version.
+    /// The client requested an unknown protocol version.
     BadClientProtocolVersion,
     /// The server is at `max_connections`.
     MaxConnectionsExceeded,
@@ -35,21 +35,21 @@ pub(crate) enum CloseReason {
     MaxPayloadExceeded,
     /// A line was too long.
     MaxControlLineExceeded,
-    /// It is at its subscription limit.
+    /// The client reached its subscription limit.
     MaxSubscriptionsExceeded,
-    /// Its token, or that of its account, has expired.
+    /// The user's or the account's JWT has expired.
     AuthenticationExpired,
-    /// Its account revoked its token.
+    /// The account revoked the user's JWT.
     CredentialsRevoked,
-    /// It did not connect through a trusted proxy, which its user requires.
+    /// The user requires a trusted proxy, and the client did not use one.
     ProxyRequired,
-    /// It connected through an untrusted proxy.
+    /// The client connected through an untrusted proxy.
     ProxyNotTrusted,
-    /// The server shuts down.
+    /// The server is shutting down.
     ServerShutdown,
-    /// An administrator disconnected it.
+    /// An administrator disconnected the client.
     Kicked,
-    /// Asked for no-responders without headers.
+    /// The client enabled `no_responders` without `headers`.
     NoRespondersRequiresHeaders,
     /// The two servers have another connection already.
     DuplicateRoute,
@@ -59,7 +59,7 @@ pub(crate) enum CloseReason {
     DuplicateServerName,
     /// The other server belongs to another cluster.
     ClusterNameConflict,
-    /// It speaks the protocol of another port.
+    /// The other side speaks the protocol of a different listener.
     IncorrectPort,
     /// The connection names an unknown account.
     MissingAccount,

@@ -1,4 +1,4 @@
-//! CONNECT: reads its options and moves the client into its account. `login.rs` checks the credentials.
+//! CONNECT: parses its options and moves the client into its account. `login.rs` checks the credentials.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use crate::{clock, log, system};
 /// Shown in place of a token.
 const REDACTED: &str = "[REDACTED]";
 
-/// The user that `connect` names, or `key` for one that is known by its JWT.
+/// The user name to report for `connect`: its nkey, its user, the JWT's public `key`, or a redacted token.
 pub(crate) fn named_by(connect: &Connect, key: Option<String>) -> Option<String> {
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let token = given(&connect.auth_token).map(|_| REDACTED.to_owned());
@@ -26,7 +26,7 @@ pub(crate) fn named_by(connect: &Connect, key: Option<String>) -> Option<String>
         .or(key)
         .or(token)
 }
-/// The newest client protocol.
+/// The highest supported client protocol version.
 const PROTOCOL_MAX: i64 = 1;
 
 impl Session {
@@ -57,7 +57,7 @@ impl Session {
         self.log_in(connect, Cause::Connect);
     }
 
-    /// Gives the connection the user and permissions of `identity`.
+    /// Applies the user and permissions of `identity` to the connection.
     pub(super) fn permit(&mut self, identity: Identity) {
         self.party = Party::client(identity.account == self.server.system_account());
         self.permissions = identity.permissions;
@@ -65,7 +65,7 @@ impl Session {
         self.conn.permit(identity.user, self.permissions.clone());
     }
 
-    /// Refuses a login and closes the connection for `reason`: logs it and tells the client and the system account.
+    /// Rejects a login: logs it, notifies the client and the system account, and closes the connection for `reason`.
     pub(super) fn refuse_credentials(&mut self, connect: &Connect, reason: CloseReason) {
         let who = log::client::credentials(connect);
         tracing::error!("{} - authentication error{who}", self.conn.label());
@@ -81,14 +81,15 @@ impl Session {
         }
     }
 
-    /// Moves the connection to `account`; `false` when the account is full and the connection closes.
+    /// Moves the connection to `account`. Returns `false` if the connection is closed instead, for example at the
+    /// account's connection limit.
     pub(super) fn join(&mut self, account: &Arc<Account>) -> bool {
         let moved = !Arc::ptr_eq(account, &self.lane.account);
         if self.connected && !moved {
             return true;
         }
         if self.connected && self.conn.is_mqtt() {
-            // The client's session and will belong to its old account, and end there.
+            // The MQTT session and will message belong to the old account, and must end there.
             self.conn.close(CloseReason::AuthenticationFailure);
             return false;
         }
@@ -126,7 +127,8 @@ impl Session {
         true
     }
 
-    /// Stops the login timeout.
+    /// Marks the client as logged in: cancels the authentication timeout, and publishes the connect event the first
+    /// time.
     pub(super) fn enter(&mut self) {
         self.connected = true;
         self.auth_deadline = None;
@@ -137,7 +139,7 @@ impl Session {
         }
     }
 
-    /// Applies the options of `connect` after the login; monitoring gets `shown` in its place.
+    /// Applies the options of `connect` after the login. Monitoring shows `reported` instead of `connect`.
     pub(super) fn accept(&mut self, connect: Connect, shown: Connect) {
         self.conn.facts.lock().connect = shown;
         self.connected = true;

@@ -1,5 +1,5 @@
-//! Costs of a message on its way from one connection to another, in figures that do not depend on the clock:
-//! allocations and calls into the kernel. Runs the real tasks of connections, on this thread.
+//! Tests of the cost of passing a message between connections, in deterministic units: allocations, system calls and
+//! copied bytes. They run the real connection tasks on the test thread.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -16,7 +16,7 @@ use super::read::{DELIVERIES_MAX, Read};
 use super::task::Task;
 use crate::server::Server;
 
-/// Messages of a batch: about as many as one read takes.
+/// Messages per batch: about as many as fit into one read.
 const MESSAGES: u64 = 400;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ impl Pair {
         }
     }
 
-    /// Messages that have come to the client since it last looked.
+    /// Returns the number of messages that the client received since the last call.
     fn messages(&mut self, buffer: &mut [u8]) -> u64 {
         let mut got = 0;
         while let Ok(n) = self.client.read(buffer) {
@@ -94,12 +94,12 @@ impl Cost {
     }
 }
 
-/// A load: its receivers and messages.
+/// A workload.
 #[derive(Debug, Clone, Copy)]
 struct Load {
     receivers: usize,
     sub: &'static str,
-    /// Copies of each message that come to clients.
+    /// Deliveries per published message.
     copies: u64,
     messages: u64,
     size: usize,
@@ -155,7 +155,8 @@ async fn measure(load: Load) -> Cost {
         subscribers.push(pair);
     }
     let mut delivered = vec![0; 1024 * 1024];
-    // Buffers grow to what is needed in the first rounds, and members of a queue group do not get the same each time.
+    // Take the minimum over several rounds: buffers grow in the first ones, and queue members get different shares each
+    // time.
     let mut least = Cost::MOST;
     for round in 0..16 {
         publisher.say(load.batch(round).as_bytes()).await;
@@ -166,7 +167,7 @@ async fn measure(load: Load) -> Cost {
             calls: CALLS.get() - before.0,
             copied: COPIED.get() - before.1,
         });
-        // Messages that are in the kernel's hands may take a moment more.
+        // Messages may still be in the kernel's socket buffers.
         let begun = Instant::now();
         let expected = load.messages * load.copies;
         let mut got = 0;
@@ -185,9 +186,9 @@ async fn measure(load: Load) -> Cost {
 fn one_to_one_allocates_nothing() {
     let cost = cost(SMALL);
     assert_eq!(cost.allocations, 0, "for {MESSAGES} messages");
-    // One read with everything, one write with everything, one look for more; the kernel may split the batch once.
+    // One read, one write, and one read that finds nothing; the kernel may split the batch once.
     assert!(cost.calls <= 5, "{} calls for {MESSAGES} messages", cost.calls);
-    // Each payload goes once into the subscriber's buffer; what a split batch leaves over is copied besides.
+    // Each payload is copied once into the subscriber's buffer; the remainder of a split batch is copied too.
     let once = MESSAGES * 128;
     assert!(cost.copied <= once + 256, "{} bytes copied", cost.copied);
 }
@@ -241,7 +242,7 @@ fn large_payloads_are_shared_and_not_copied() {
         size: 4096,
         ..SMALL
     });
-    // Only the first message of a run may be moved: it tells that large ones come, and what follows is read where it is shared.
+    // Only the first message may be copied: it switches the connection to reading into a shareable buffer.
     assert!(
         cost.copied <= 4096,
         "{} of {} bytes copied",

@@ -1,4 +1,4 @@
-//! Closing a session of any protocol.
+//! Session teardown, shared by NATS and MQTT clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,8 +15,8 @@ use crate::router::sub::Sub;
 const LINGER: Duration = Duration::from_millis(500);
 
 impl Session {
-    /// Removes the connection from its account and the server, and sends its backlog while the client still reads. Gives the
-    /// reason of the end and the subscriptions until then.
+    /// Removes the connection's subscriptions and its count from the account, and flushes the backlog if the client
+    /// still reads. Returns the close reason and the removed subscriptions.
     pub(super) async fn depart(&mut self) -> (CloseReason, Vec<Arc<Sub>>) {
         let conn = Arc::clone(&self.conn);
         let subs: Vec<_> = {

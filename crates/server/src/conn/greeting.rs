@@ -1,4 +1,15 @@
-//! The beginning of a connection: INFO, and the TLS handshake where there is one. As nats-server's `createClientEx`.
+//! The handshake of a client connection: INFO, the PROXY header and TLS. Follows nats-server's `createClientEx`.
+//!
+//! Without TLS, the server only sends INFO. With TLS, the order is:
+//!
+//! 1. INFO in plain text, unless `handshake_first` is set. With a fallback delay, INFO comes first only if the client
+//!    sends nothing within that delay.
+//! 2. The PROXY protocol header, if enabled.
+//! 3. The TLS handshake, subject to `connection_rate_limit`. With `allow_non_tls`, it is skipped unless the client's
+//!    first byte starts a TLS record.
+//! 4. INFO over TLS, if it was not sent in step 1.
+//!
+//! The authentication timeout restarts after these steps. CONNECT is handled in `connect.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +30,7 @@ use crate::unauthenticated::Slot;
 const THROTTLED: &[u8] = b"-ERR 'Connection throttling is active. Please try again later.'\r\n";
 /// First byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
-/// Longest wait for a proxy's header, as in nats-server.
+/// Timeout for the PROXY protocol header, as in nats-server.
 const PROXY_MAX: Duration = Duration::from_secs(5);
 /// Size of one read before a TLS handshake, bytes.
 const EARLY_BYTES: usize = 1024;
@@ -30,7 +41,7 @@ impl Task {
         let conn = Arc::clone(&self.session.conn);
         tracing::debug!("{} - Client connection created", conn.label());
         let live = Arc::clone(&self.session.live);
-        // The handshake of a WebSocket client came before its request.
+        // A WebSocket client did its TLS handshake before the upgrade request.
         let is_plain = conn.io.websocket().is_none() && !conn.is_console;
         let endpoint = live.endpoint().filter(|_| is_plain);
         let (Some(endpoint), Some(stream)) = (endpoint, conn.io.socket()) else {
@@ -48,7 +59,7 @@ impl Task {
             () = self.begin_with(&live, endpoint, &stream) => {}
             () = closed => {}
         }
-        // Bytes read before belong to the client's first operations.
+        // Bytes that were already read are the start of the client's first operations.
         if !self.carry.is_empty() {
             self.parse_carry();
             self.finish_round().await;
@@ -62,7 +73,7 @@ impl Task {
         }
     }
 
-    /// Sends INFO; `is_first` when the TLS handshake came before it.
+    /// Sends INFO. `is_tls_first` is set if the TLS handshake preceded it.
     fn greet(&mut self, is_first: bool) {
         let session = &mut self.session;
         let mut hello = Vec::new();
@@ -82,7 +93,7 @@ impl Task {
         };
         if !is_first {
             self.greet(false);
-            // Bytes that do not fit into the socket must not come after the handshake.
+            // All of INFO must be written before the TLS handshake starts.
             drain(&self.session.conn).await;
         }
         let mut early = Vec::new();
@@ -105,7 +116,7 @@ impl Task {
         }
     }
 
-    /// Reads the client's address, which a proxy sends before anything is encrypted. Bytes behind it are left in `early`.
+    /// Reads the PROXY protocol header, which precedes TLS. Leaves any bytes after it in `buffered`.
     async fn read_proxy_header(&mut self, stream: &TcpStream, early: &mut Vec<u8>) -> bool {
         let conn = Arc::clone(&self.session.conn);
         let header = async {
@@ -143,8 +154,8 @@ impl Task {
     }
 }
 
-/// Does the handshake with a client that has sent `early` already, and encrypts everything from there on. `false` when it fails
-/// and the connection ends.
+/// Performs the TLS handshake, starting with the already read bytes `buffered`, and enables encryption. On failure,
+/// closes the connection and returns `false`.
 pub(crate) async fn secure(
     conn: &Conn,
     endpoint: &Endpoint,
@@ -189,7 +200,7 @@ async fn read(stream: &TcpStream, buffer: &mut [u8]) -> std::io::Result<usize> {
     }
 }
 
-/// Whether a client that may choose TLS starts a handshake; a client that stays silent does not.
+/// Whether a client for which TLS is optional starts a handshake. A client that sends nothing does not.
 pub(crate) async fn begins_handshake(stream: &TcpStream, early: &[u8], endpoint: &Endpoint) -> bool {
     if let Some(first) = early.first() {
         return *first == HANDSHAKE;

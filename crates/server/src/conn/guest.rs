@@ -1,5 +1,5 @@
-//! A client that speaks another protocol than NATS, as the rest of the server sees it: its login, permissions, mappings and
-//! counters are those of every client. Its own task reads and writes its packets.
+//! Connects an MQTT client to the core: it shares the login, permissions, mappings and counters of NATS clients. The
+//! MQTT task reads and writes the packets.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::{clock, log, mqtt};
 
 /// Longest pause of a producer for one slow receiver.
 const STALL_MAX: Duration = Duration::from_millis(10);
-/// Time that a client has for its CONNECT on a server without logins.
+/// Timeout for CONNECT on a server without authentication.
 const CONNECT_TIMEOUT_NS: u64 = 120_000_000_000;
 
-/// Whether the `-ERR` line ends a connection for a reason that a retry may cure. Clients give up after "not authorized".
+/// Whether a retry may succeed after the error in the `-ERR` line. MQTT clients give up after "not authorized".
 fn is_transient(line: &[u8]) -> bool {
     [
         ServerError::AuthenticationTimeout,
@@ -40,7 +40,8 @@ fn is_transient(line: &[u8]) -> bool {
 }
 
 impl Session {
-    /// Tells a client that speaks MQTT of a refusal, as far as its protocol can express it.
+    /// Translates a NATS protocol line for an MQTT client: a permanent login error becomes a CONNACK, and other lines
+    /// are only traced.
     pub(super) fn say_to_guest(&mut self, bytes: &[u8]) {
         if !self.connected && bytes.starts_with(b"-ERR") && !is_transient(bytes) {
             let refusal = mqtt::refused_login(&self.conn);
@@ -52,7 +53,7 @@ impl Session {
         }
     }
 
-    /// Queues bytes as they are.
+    /// Queues bytes without translation.
     fn queue(&mut self, bytes: &[u8]) {
         if self.conn.outbound.queue_protocol(bytes) == Queued::Claimed {
             let conn = Arc::clone(&self.conn);
@@ -61,7 +62,7 @@ impl Session {
     }
 }
 
-/// A client of another protocol.
+/// The core session of an MQTT client.
 #[derive(Debug)]
 pub(crate) struct Guest {
     session: Session,
@@ -88,12 +89,12 @@ impl Guest {
         &self.session.live
     }
 
-    /// The way of its messages to the router.
+    /// The dispatcher that routes the client's messages.
     pub(crate) const fn lane(&mut self) -> &mut Lane {
         &mut self.session.lane
     }
 
-    /// Largest message it may publish, bytes.
+    /// Maximum payload that the client may publish, bytes.
     pub(crate) fn max_payload(&self) -> usize {
         self.session.max_payload()
     }
@@ -103,15 +104,15 @@ impl Guest {
         self.session.queue(bytes);
     }
 
-    /// Lets the client in, or refuses it and closes the connection.
+    /// Authenticates the client. On failure, closes the connection and returns `false`.
     pub(crate) async fn log_in(&mut self, connect: Connect) -> bool {
         self.session.log_in(connect, Cause::Connect);
         self.session.await_answer().await;
         self.session.connected && !self.session.conn.is_closed()
     }
 
-    /// Publishes a message of the client. Gives the subject it went to, after the account's mappings; `None` when the client
-    /// may not publish there.
+    /// Publishes a message from the client. Returns its subject after the account's mappings, or `None` if it was
+    /// denied or a mapping dropped it.
     pub(crate) fn publish<'a>(
         &mut self,
         subject: &'a [u8],
@@ -144,7 +145,7 @@ impl Guest {
         checked.map_err(|error| session.refuse(&error)).is_ok()
     }
 
-    /// The verdict on a subscription to `subject`, without a log line.
+    /// Checks the permission to subscribe to `subject`, without logging.
     pub(crate) fn verdict(&self, subject: &[u8]) -> Verdict {
         self.session.verdict(subject, None)
     }
@@ -165,7 +166,7 @@ impl Guest {
         self.session.lane.account.subscribe(sub);
     }
 
-    /// When its next timer is due, monotonic nanoseconds.
+    /// When the next timer is due, monotonic nanoseconds.
     pub(crate) fn deadline(&self) -> u64 {
         let session = &self.session;
         let mut deadline = session.auth_deadline.unwrap_or(u64::MAX);
@@ -180,7 +181,7 @@ impl Guest {
         deadline
     }
 
-    /// Closes the connection at the login timeout, when its token expires, or when the client is too slow.
+    /// Closes the connection on an authentication timeout, an expired JWT or a missed write deadline.
     pub(crate) fn on_time(&mut self) {
         let session = &mut self.session;
         let now = clock::mono();
@@ -198,8 +199,8 @@ impl Guest {
         }
     }
 
-    /// Applies the configuration in force; `true` if it has changed. A client whose account changes by it is disconnected, and
-    /// may come back.
+    /// Applies the active configuration, and returns whether it has changed. A client whose account changes is
+    /// disconnected, and may reconnect.
     pub(crate) async fn refresh(&mut self) -> bool {
         let live = Arc::clone(&self.session.live);
         self.session.refresh();
@@ -207,14 +208,14 @@ impl Guest {
         !Arc::ptr_eq(&live, &self.session.live)
     }
 
-    /// Sends queued messages, and waits a little where receivers or streams cannot keep up.
+    /// Flushes queued messages, and waits if subscribers or streams cannot keep up.
     pub(crate) async fn settle(&mut self) {
         self.session.settle();
         if let Some(slow) = self.session.lane.take_stalled()
             && !Arc::ptr_eq(&slow, &self.session.conn)
             && !self.session.live.options.no_fast_producer_stall
         {
-            // Made before looking, so that nothing that happens in between is missed.
+            // Register before checking the backlog, so that no notification is missed.
             let drained = slow.outbound.drained.notified();
             if slow.outbound.backlog() == Backlog::Stalled {
                 let _either = timeout(STALL_MAX, drained).await;
@@ -234,7 +235,7 @@ impl Guest {
     }
 }
 
-/// Pauses for so many nanoseconds.
+/// Waits for `ns` nanoseconds.
 pub(crate) async fn pause(ns: u64) {
     clock::pause(Duration::from_nanos(ns)).await;
 }

@@ -1,4 +1,4 @@
-//! A connection that waits at a gate: its task reads nothing, but still writes, and notices the connection's end.
+//! A connection under backpressure: its task stops reading, but still writes and detects a closed connection.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::mailbox::Gate;
 /// Interval of checks on a waiting connection.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Waits until `gate` has room, `conn` is closed, or `gives_up`, which runs now and then.
+/// Waits until `backpressure` has capacity, `conn` is closed, or `should_stop`, which is polled, returns `true`.
 pub(crate) async fn wait_at(conn: &Conn, gate: &Gate, gives_up: impl FnMut() -> bool) {
     if gate.is_full() {
-        // The wait has its state elsewhere: there would be room for it in the task of each client.
+        // Boxed, so that this rare wait does not enlarge every client's task.
         Box::pin(write_while_full(conn, gate, gives_up)).await;
     }
 }
@@ -36,14 +36,14 @@ async fn write_while_full(conn: &Conn, gate: &Gate, mut gives_up: impl FnMut() -
         if timeout(LOOK_EVERY, step).await == Ok(Flushed::Failed) {
             conn.close(CloseReason::WriteError);
         }
-        // After a short wait, the input that came before a reset is still read.
+        // Checked only after a stall, so that input that preceded a reset is still read after a short wait.
         if gate.is_stalled() && conn.io.has_failed() {
             conn.close(CloseReason::ReadError);
         }
     }
 }
 
-/// Continues a write that has blocked; never ends without one.
+/// Resumes a blocked write. Never completes if no write is blocked.
 async fn resume(conn: &Conn) -> Flushed {
     if conn.outbound.blocked_since().is_none() {
         return pending().await;

@@ -1,4 +1,5 @@
-//! The socket under a connection, as the few calls the connection needs. Never buffers, except where it is encrypted or compressed.
+//! A connection's socket with its optional layers: TLS, S2 compression and WebSocket framing. A plain socket is
+//! unbuffered.
 
 pub(crate) mod s2;
 pub(crate) mod stream;
@@ -20,19 +21,19 @@ use s2::{Level, S2};
 use tls::Tls;
 use websocket::{Opening, WebSocket};
 
-/// One read of the head of an HTTP message, bytes.
+/// Read size for HTTP headers, bytes.
 const HEAD_READ_BYTES: usize = 4096;
 
-/// A connected stream, until it is shut down: plain, or encrypted from its handshake on.
+/// A connected socket with its layers.
 ///
-/// Monitoring remembers connections that have ended, and routing may hold one for a moment longer: neither must keep a
-/// file descriptor of the process.
+/// The socket is released at shutdown, not on drop: monitoring keeps closed connections, and the router may hold one
+/// briefly, but neither must keep a file descriptor open.
 #[derive(Debug)]
 pub(crate) struct Io {
     stream: ArcSwapOption<TcpStream>,
-    /// Encryption on the socket; that of a proxy, where one stands between and wants it.
+    /// The outermost TLS layer. Behind a TLS proxy, this is the session with the proxy.
     tls: OnceLock<Box<Tls>>,
-    /// Encryption within that of a proxy.
+    /// TLS tunnelled through the proxy's TLS session.
     inner_tls: OnceLock<Box<Tls>>,
     s2: OnceLock<Box<S2>>,
     websocket: OnceLock<Box<WebSocket>>,
@@ -50,13 +51,13 @@ thread_local! {
     pub(crate) static COPIED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
-/// Counts a call into the kernel, where tests want to know.
+/// Counts a system call, in tests only.
 fn count_call() {
     #[cfg(test)]
     CALLS.set(CALLS.get() + 1);
 }
 
-/// Counts bytes of messages that are copied within the server, where tests want to know.
+/// Counts copied message bytes, in tests only.
 pub(super) fn count_copy(_bytes: usize) {
     #[cfg(test)]
     COPIED.set(COPIED.get() + _bytes as u64);
@@ -79,25 +80,26 @@ impl Io {
         self.stream.load_full()
     }
 
-    /// `stream`, its socket, for a handshake with a server that it was connected to, maybe through an encrypting proxy.
+    /// Wraps `stream`, this connection's socket, for an outbound TLS handshake, which may be tunnelled through a TLS
+    /// proxy.
     pub(crate) fn raw<'a>(&'a self, stream: &'a TcpStream) -> Raw<'a> {
         let outer = self.tls.get().map(|tls| &**tls);
         Raw { stream, outer }
     }
 
-    /// Encrypts everything from here on by what the handshake has agreed on; it came before INFO if `is_first`.
+    /// Encrypts all further traffic with `session`. `is_tls_first` is set if the handshake preceded INFO.
     pub(crate) fn encrypt(&self, session: Session, is_first: bool) {
         if let Err(tls) = self.tls.set(Box::new(Tls::new(session, is_first))) {
             let _only_once = self.inner_tls.set(tls);
         }
     }
 
-    /// Its encryption, if it has any.
+    /// The end-to-end TLS layer, if any.
     pub(crate) fn tls(&self) -> Option<&Tls> {
         self.layers().map(|(tls, _)| tls)
     }
 
-    /// Its encryption, and that of a proxy around it.
+    /// The end-to-end TLS layer, and the proxy's TLS layer around it.
     fn layers(&self) -> Option<(&Tls, Option<&Tls>)> {
         let outer = self.tls.get()?;
         Some(match self.inner_tls.get() {
@@ -106,24 +108,24 @@ impl Io {
         })
     }
 
-    /// Compresses everything from here on. `ahead` was read already and comes after what the two sides agreed on.
+    /// Compresses all further traffic. `buffered` is compressed input that was already read.
     pub(crate) fn compress(&self, level: Level, ahead: &[u8]) {
         let s2 = S2::new(level);
         s2.unread(ahead);
         let _only_once = self.s2.set(Box::new(s2));
     }
 
-    /// Its compression, if it has any.
+    /// The compression layer, if any.
     pub(crate) fn s2(&self) -> Option<&S2> {
         self.s2.get().map(|s2| &**s2)
     }
 
-    /// Puts everything from here on in frames of a WebSocket.
+    /// Wraps all further traffic in WebSocket frames.
     pub(crate) fn frame(&self, opening: Opening) {
         let _only_once = self.websocket.set(Box::new(WebSocket::new(opening)));
     }
 
-    /// Its WebSocket, if it has one.
+    /// The WebSocket layer, if any.
     pub(crate) fn websocket(&self) -> Option<&WebSocket> {
         self.websocket.get().map(|websocket| &**websocket)
     }
@@ -132,7 +134,6 @@ impl Io {
         call(self.stream.load().as_deref().ok_or_else(gone)?)
     }
 
-    /// Where this server was reached.
     pub(crate) fn local_address(&self) -> Option<std::net::SocketAddr> {
         self.with(TcpStream::local_addr).ok()
     }
@@ -167,14 +168,14 @@ impl Io {
         Ok(ready)
     }
 
-    /// Writes the frames that a WebSocket sends by itself.
+    /// Writes pending WebSocket control frames.
     fn push_frames(&self) {
         if let Some(websocket) = self.websocket() {
             websocket.push(|slices| self.write_socket(slices));
         }
     }
 
-    /// Reads what there is into `buffer`.
+    /// Reads available bytes into `buffer`, without blocking.
     pub(crate) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         count_call();
         match self.websocket() {
@@ -198,7 +199,7 @@ impl Io {
         read
     }
 
-    /// Reads more onto `input`, and waits until there is something.
+    /// Waits for input and appends it to `input`.
     pub(crate) async fn read_onto(&self, input: &mut Vec<u8>) -> io::Result<()> {
         let start = input.len();
         input.resize(start + HEAD_READ_BYTES, 0);
@@ -210,7 +211,7 @@ impl Io {
             }
         };
         input.truncate(start + read);
-        // It may wait for long until there is more.
+        // The wait for the next input may be long, so release the spare capacity.
         input.shrink_to_fit();
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -218,7 +219,7 @@ impl Io {
         Ok(())
     }
 
-    /// Writes all of `bytes`, and waits until the socket has taken them.
+    /// Writes all of `bytes`, waiting for the socket as needed.
     pub(crate) async fn write_whole(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             match self.try_write(bytes) {
@@ -232,7 +233,7 @@ impl Io {
         Ok(())
     }
 
-    /// Reads what there is into the spare capacity of `buffer`.
+    /// Reads available bytes into the spare capacity of `buffer`, without blocking.
     pub(crate) fn try_read_buf(&self, buffer: &mut BytesMut) -> io::Result<usize> {
         match self.s2() {
             None => self.read_raw(buffer),
@@ -255,7 +256,7 @@ impl Io {
         }
     }
 
-    /// Writes as much of `bytes` as the socket takes now.
+    /// Writes as much of `bytes` as possible without blocking.
     pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self.s2() {
             None => self.write_raw(bytes),
@@ -271,7 +272,7 @@ impl Io {
         self.write_slices(&[IoSlice::new(bytes)])
     }
 
-    /// Writes as much of the slices as the socket takes now.
+    /// Writes as much of `slices` as possible without blocking.
     pub(crate) fn try_write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if let Some(s2) = self.s2() {
             return s2.write(slices, |packed| self.write_raw(packed));
@@ -294,7 +295,7 @@ impl Io {
         }
     }
 
-    /// Sends the reason of the end to clients whose protocol has a place for it: WebSockets get a close code and a text.
+    /// Sends a close frame with `code` and `text` if this is a WebSocket.
     pub(crate) fn say_goodbye(&self, code: u16, text: &str) {
         if let Some(websocket) = self.websocket() {
             websocket.say_goodbye(code, text);
@@ -302,7 +303,7 @@ impl Io {
         }
     }
 
-    /// Ends the connection by a reset, as the system does by itself when a socket is closed with bytes unread.
+    /// Closes the connection with a TCP reset, as the kernel does when a socket is closed with unread input.
     pub(crate) fn reset(&self) {
         if let Some(stream) = self.stream.swap(None) {
             self.end_layers(&stream);
@@ -310,7 +311,7 @@ impl Io {
         }
     }
 
-    /// Ends both directions and closes the socket.
+    /// Shuts down both directions and closes the socket.
     pub(crate) fn shutdown(&self) {
         if let Some(stream) = self.stream.swap(None) {
             self.end_layers(&stream);

@@ -1,8 +1,8 @@
-//! Keeps one connection alive: when to ping, when it is stale. Owns no socket and no clock.
+//! Decides when to ping a connection and when it is stale. Does no I/O and reads no clock.
 
-/// The first ping comes this soon after the login, nanoseconds, for the round trip time.
+/// Delay between the login and the first ping, which measures the round trip time, nanoseconds.
 const FIRST_NS: u64 = 2_000_000_000;
-/// A round trip time is measured again after this, nanoseconds.
+/// The round trip time is measured again after this long, nanoseconds.
 const ROUND_TRIP_AGE_NS: u64 = 3_600_000_000_000;
 
 /// Keepalive of one connection; times are monotonic nanoseconds.
@@ -20,11 +20,10 @@ pub(crate) struct Keepalive {
 /// Action that is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Due {
-    /// Nothing.
     Nothing,
-    /// A ping.
+    /// Send a PING.
     Ping,
-    /// The end.
+    /// Close the connection as stale.
     Stale,
 }
 
@@ -36,8 +35,8 @@ impl Keepalive {
         keepalive
     }
 
-    /// Starts at `now` for a client that must log in. It is not pinged before a whole interval has passed: client libraries
-    /// take a PING for a wrong answer to their CONNECT.
+    /// Starts at `now` for a client that must log in. The first ping waits a full interval, because client libraries
+    /// treat a PING as an invalid response to CONNECT.
     pub(crate) const fn before_login(now: u64, interval: u64, limit: u32) -> Self {
         Self {
             interval,
@@ -50,13 +49,13 @@ impl Keepalive {
         }
     }
 
-    /// The client has logged in: the first ping comes soon, with up to a fifth of jitter from `random`.
+    /// Schedules the first ping soon after the login, with up to a fifth of jitter from `random`.
     pub(crate) fn on_login(&mut self, now: u64, random: u64) {
         let first = self.interval.min(FIRST_NS);
         self.due = now + first + random % (first / 5).max(1);
     }
 
-    /// Applies another interval and limit.
+    /// Applies a new ping interval and limit of unanswered pings.
     pub(crate) fn adjust(&mut self, now: u64, interval: u64, limit: u32) {
         self.limit = limit;
         if interval != self.interval {
@@ -65,12 +64,12 @@ impl Keepalive {
         }
     }
 
-    /// Something was received.
+    /// Records that input was received.
     pub(crate) const fn on_bytes(&mut self, now: u64) {
         self.heard = now;
     }
 
-    /// A pong was received; gives the round trip time if it was waited for.
+    /// Records a pong. Returns the round trip time if a ping was outstanding.
     pub(crate) fn on_pong(&mut self, now: u64) -> Option<u64> {
         let waited = self.unanswered > 0;
         self.unanswered = 0;

@@ -1,4 +1,4 @@
-//! The limits that a client's login brings: expiry, payload size and subscriptions.
+//! The limits that follow from a client's login: expiry, payload size and subscriptions.
 
 use natterjack_auth::jwt::Expiry;
 use natterjack_proto::ServerError;
@@ -8,7 +8,7 @@ use super::session::Session;
 use crate::clock;
 use crate::login::limits::{expired, max_payload, max_subscriptions, time_left};
 
-/// End of a client's login.
+/// When a client's login expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LoginEnd {
     /// Monotonic nanoseconds.
@@ -28,14 +28,14 @@ impl LoginEnd {
 }
 
 impl Session {
-    /// Closes the connection of a client whose user or account token has expired.
+    /// Closes the connection if the user's or the account's JWT has expired.
     pub(super) fn close_if_expired(&mut self, now: u64) {
         if let Some(end) = self.login_end.take_if(|end| end.at <= now) {
             self.end(Some(&expired(end.expiry)), CloseReason::AuthenticationExpired);
         }
     }
 
-    /// Applies the limits of user and account; a client that has as many subscriptions as it may have is disconnected, as in
+    /// Applies the user's and the account's limits. A client at or above its subscription limit is disconnected, as in
     /// nats-server.
     pub(super) fn keep_to_limits(&mut self) {
         if self.conn.is_closed() {
@@ -51,7 +51,7 @@ impl Session {
         }
     }
 
-    /// Largest message the client may publish, bytes.
+    /// Maximum payload that the client may publish, bytes.
     pub(super) fn max_payload(&self) -> usize {
         let server = self.live.options.limits.max_payload_bytes;
         let account = &self.lane.account;
@@ -61,7 +61,7 @@ impl Session {
         max_payload(server, account, self.admission.as_deref())
     }
 
-    /// Most subscriptions the client may have.
+    /// Maximum number of subscriptions that the client may have.
     pub(super) fn max_subscriptions(&self) -> Option<u64> {
         let server = self.server.options.limits.max_subscriptions;
         max_subscriptions(server, &self.lane.account, self.admission.as_deref())

@@ -1,5 +1,5 @@
-//! A client's login: runs a [`Login`] and applies its result. While that waits for a password hash, an account or an auth
-//! callout, the connection's task buffers the client's input, and handles it after the login.
+//! A client's login: runs a [`Login`] and applies its result. While the login waits for a password hash, an account JWT
+//! or an auth callout, the connection's task buffers the client's input, and processes it afterwards.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -18,9 +18,9 @@ use super::task::Task;
 use crate::login::{Admitted, Denied, Login};
 use crate::{clock, log};
 
-/// Room made for each read while a login waits, bytes.
+/// Buffer space reserved for each read while a login is pending.
 const PARKED_READ_BYTES: usize = 4 * 1024;
-/// Beyond this the rest of what the client sends stays in the socket while its login waits, bytes.
+/// Limit for input buffered while a login is pending; further input stays in the socket.
 const PARKED_BYTES_MAX: usize = 64 * 1024;
 
 /// Reason for a login.
@@ -28,23 +28,23 @@ const PARKED_BYTES_MAX: usize = 64 * 1024;
 pub(super) enum Cause {
     /// The client sent a CONNECT.
     Connect,
-    /// The client begins with something else.
+    /// The client sent another operation without a CONNECT.
     Silence,
     /// The configuration changed.
     Reload,
 }
 
-/// A login that has ended.
+/// A finished login.
 pub(super) struct Outcome {
     login: Login,
     cause: Cause,
     result: Result<Admitted, Denied>,
 }
 
-/// A login that waits. Dropping it cancels its requests.
+/// A login in progress. Dropping it cancels its requests.
 pub(super) struct PendingLogin {
     outcome: Pin<Box<dyn Future<Output = Box<Outcome>> + Send + Sync>>,
-    /// Whether the client has said that it sends no more.
+    /// Whether the client has closed its sending side.
     input_ended: bool,
 }
 
@@ -67,7 +67,8 @@ fn is_same<T>(a: Option<&Arc<T>>, b: Option<&Arc<T>>) -> bool {
 }
 
 impl Session {
-    /// Logs in with the credentials of `connect`. Either the login is over when this returns, or it waits in `self.login`.
+    /// Logs in with the credentials of `connect`. On return, the login is either finished or stored in
+    /// `self.pending_login`.
     pub(super) fn log_in(&mut self, connect: Connect, cause: Cause) {
         let mut login = Login::new(&self.server, &self.conn, connect, &self.nonce);
         login.evidence = self.evidence.take().map(|known| *known).unwrap_or_default();
@@ -75,7 +76,7 @@ impl Session {
         if !login.is_revalidation {
             login.evidence.reset();
         }
-        // From here on the login keeps the deadline: an auth callout's timeout replaces it.
+        // From here on the login enforces the deadline, which an auth callout replaces with its own timeout.
         let deadline = self.auth_deadline.take();
         let mut outcome = Box::pin(async move {
             let result = login.run(deadline).await;
@@ -92,7 +93,8 @@ impl Session {
         }
     }
 
-    /// Logs a client in as `no_auth_user`, if there is one and the client skips CONNECT: its first byte is `next`.
+    /// Logs the client in as `no_auth_user`, if that is configured and `next`, its first byte, does not start a
+    /// CONNECT.
     pub(super) fn log_in_without_connect(&mut self, next: u8) {
         let skips = !self.connected && !next.eq_ignore_ascii_case(&b'C') && self.login.is_none();
         if skips && self.live.users().allows_anonymous() {
@@ -124,7 +126,7 @@ impl Session {
     fn admit(&mut self, login: Login, cause: Cause, admitted: Admitted) {
         let Admitted { grant, account } = admitted;
         let shown = login.shown(&grant);
-        // Most clients have no evidence worth the memory.
+        // Most clients have no result that is worth caching for revalidation.
         let is_kept =
             grant.admission.is_some() || grant.approval.is_some() || login.evidence.password.is_some();
         self.evidence = is_kept.then(|| Box::new(login.evidence));
@@ -164,7 +166,7 @@ impl Session {
 }
 
 impl Task {
-    /// Waits for the answer to a login, until the client goes or there is something else to do.
+    /// Waits until the pending login finishes, the socket is ready, the task is woken or a timer is due.
     pub(super) async fn await_login(&mut self) {
         let conn = Arc::clone(&self.session.conn);
         let wait = Duration::from_nanos(self.deadline().saturating_sub(clock::mono()));
@@ -205,7 +207,7 @@ impl Task {
         }
     }
 
-    /// Keeps what the client sends while its login waits.
+    /// Buffers the client's input while its login is pending.
     fn park(&mut self) {
         let Some(login) = &mut self.session.login else {
             return;
@@ -215,8 +217,8 @@ impl Task {
         }
         self.carry.reserve(PARKED_READ_BYTES);
         match self.session.conn.io.try_read_buf(&mut self.carry) {
-            // A client that sent only pings and closed has given up. Messages that others published before they closed their
-            // side must not be lost.
+            // A client that sent only pings before closing has given up. Any other input may hold published messages,
+            // which must not be lost.
             Ok(0) if is_only_pings(&self.carry) => self.session.conn.close(CloseReason::ClientClosed),
             Ok(0) => login.input_ended = true,
             Ok(_) => self.session.keepalive.on_bytes(clock::mono()),

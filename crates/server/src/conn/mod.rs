@@ -1,5 +1,5 @@
-//! A client connection as other tasks see it: its output, subscriptions and permissions. Its own task is in `task.rs`; nothing
-//! here waits.
+//! The shared state of a connection: its outbound queue, subscriptions and permissions. The connection's task is in
+//! `task.rs`; nothing here waits.
 
 mod chunks;
 pub(crate) mod close;
@@ -50,41 +50,37 @@ use crate::account::Account;
 use crate::router::sub::Sub;
 use crate::{clock, log};
 
-/// Requests remembered for permission to answer them.
+/// Maximum number of reply subjects tracked for `allow_responses`.
 const REQUESTS_MAX: usize = 4096;
-/// Subscriptions that a connection keeps room for once it has had them.
+/// The subscription map never shrinks below this capacity.
 const SUBS_KEPT: usize = 1024;
-/// Room for each subscription beyond which it is given back.
+/// The subscription map shrinks when its capacity exceeds its length by this factor.
 const SUBS_SPARSE: usize = 8;
 
-/// Facts about a connection that monitoring and other tasks look at.
+/// The mutable state of a connection, read by monitoring and other tasks.
 #[derive(Debug)]
 pub(crate) struct Facts {
-    /// Its CONNECT.
     pub(crate) connect: Connect,
-    /// Its account.
     pub(crate) account: Arc<Account>,
-    /// Its user.
     pub(crate) user: Option<String>,
-    /// Its rights by token, where it came by one.
+    /// The validated user JWT, if the client logged in with one.
     pub(crate) admission: Option<Arc<Admission>>,
-    /// Its rights by a service, where one has decided.
+    /// The auth callout's approval, if a callout authorized the client.
     pub(crate) approval: Option<Arc<Approval>>,
-    /// Key of the trusted proxy that it comes through.
+    /// Key of the trusted proxy that the connection comes through.
     pub(crate) proxy: Option<String>,
-    /// Its permissions.
     pub(crate) permissions: Option<Arc<Permissions>>,
-    /// Its subscriptions, by the client's ids.
+    /// Subscriptions by sid.
     pub(crate) subs: HashMap<Box<[u8]>, Arc<Sub>>,
     requests: HashMap<Box<[u8]>, (Instant, i64)>,
-    /// Why it ended.
+    /// Why the connection was closed.
     pub(crate) reason: Option<CloseReason>,
-    /// When it ended.
+    /// When the connection was closed.
     pub(crate) stopped: Option<GoTime>,
 }
 
 impl Facts {
-    /// The client's token, unless it is enough to log in as the client.
+    /// The client's JWT, unless it is a bearer token, which must stay secret.
     pub(crate) fn token(&self) -> Option<String> {
         let is_signed = self
             .admission
@@ -93,7 +89,7 @@ impl Facts {
         self.connect.jwt.clone().filter(|_| is_signed)
     }
 
-    /// The key that issued the client's token; for a client with a key of its own the account.
+    /// The key that issued the client's JWT or callout approval; for an nkey user, the account name.
     pub(crate) fn issuer(&self) -> Option<String> {
         let token = self.admission.as_ref().map(|admission| admission.issuer.clone());
         let service = || self.approval.as_ref().map(|approval| approval.issuer.clone());
@@ -111,11 +107,11 @@ pub(crate) enum Kind {
     Client,
     /// Another server of the cluster.
     Route,
-    /// A client that speaks MQTT.
+    /// An MQTT client.
     Mqtt,
-    /// A leaf node, or the hub of this one.
+    /// A leaf node, or this server's hub.
     Leaf,
-    /// Another cluster.
+    /// A server of another cluster.
     Gateway,
 }
 
@@ -134,38 +130,34 @@ impl Kind {
 /// One connection.
 #[derive(Debug)]
 pub(crate) struct Conn {
-    /// Its kind.
     kind: Kind,
-    /// Whether the console opened it for its user: the server itself is at the other end.
+    /// Whether the console opened this connection for its user, from within this process.
     pub(crate) is_console: bool,
-    /// Number, from 1.
+    /// Connection id, starting at 1.
     pub(crate) id: u64,
-    /// The socket.
     pub(crate) io: Io,
-    /// Its backlog.
     pub(crate) outbound: Outbound,
-    /// Where it comes from.
+    /// Remote address of the socket.
     pub(crate) address: SocketAddr,
     /// The client's address, as reported by a proxy.
     pub(crate) proxied: OnceLock<SocketAddr>,
-    /// The client id of one that speaks MQTT.
+    /// The client id of an MQTT client.
     pub(crate) mqtt_id: OnceLock<String>,
     /// Set on an MQTT session takeover. This connection then processes the packets already received, and closes.
     pub(crate) is_evicted: AtomicBool,
-    /// When it came.
+    /// When the connection was opened.
     pub(crate) started: GoTime,
-    /// Facts.
     pub(crate) facts: Mutex<Facts>,
-    /// Identity at the end of its lines in the log: empty until its login.
+    /// Client and user name appended to the label in log lines; empty until the login.
     identity: Mutex<String>,
     echo: AtomicBool,
     no_responders: AtomicBool,
     headers: AtomicBool,
     answers: AtomicBool,
     closed: AtomicBool,
-    /// Whether it belongs to an account by its own CONNECT.
+    /// Whether the client has logged in and joined an account.
     pub(crate) joined: AtomicBool,
-    /// Whether the client takes INFO at any time.
+    /// Whether the client accepts asynchronous INFO messages.
     pub(crate) informed: AtomicBool,
     /// Whether the other server traces messages, and so does not deliver trace-only ones.
     pub(crate) supports_tracing: AtomicBool,
@@ -173,11 +165,11 @@ pub(crate) struct Conn {
     pub(crate) received_messages: AtomicU64,
     /// Bytes received.
     pub(crate) received_bytes: AtomicU64,
-    /// When it last sent or was sent something, wall clock nanoseconds.
+    /// Time of the last activity, wall clock nanoseconds.
     pub(crate) last_activity_ns: AtomicI64,
-    /// Round trip, nanoseconds; 0 unknown.
+    /// Round trip time, nanoseconds; 0 if unknown.
     pub(crate) round_trip_ns: AtomicI64,
-    /// Times its producers were made to wait.
+    /// Number of times that producers were stalled for this connection.
     pub(crate) stalls: AtomicU64,
 }
 
@@ -232,14 +224,14 @@ impl Conn {
         }
     }
 
-    /// The same as a connection to another server.
+    /// Marks this as a connection to another server.
     pub(crate) fn of_server(mut self, kind: Kind) -> Self {
         self.kind = kind;
         self
     }
 
-    /// The same as a connection of the console, whose user is checked like any client. It stays within the process, so nothing
-    /// is encrypted.
+    /// Marks this as a console connection. Its user is authenticated like any client, but it never uses TLS, since it
+    /// stays within the process.
     pub(crate) const fn of_console(mut self) -> Self {
         self.is_console = true;
         self
@@ -250,28 +242,26 @@ impl Conn {
         self.supports_tracing.store(supports, Ordering::Relaxed);
     }
 
-    /// Its kind.
     pub(crate) const fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// The same as a client that speaks MQTT.
+    /// Marks this as an MQTT connection.
     pub(crate) fn of_mqtt(mut self) -> Self {
         self.kind = Kind::Mqtt;
         self
     }
 
-    /// Whether it speaks MQTT.
     pub(crate) fn is_mqtt(&self) -> bool {
         self.kind == Kind::Mqtt
     }
 
-    /// Whether it is a client that speaks NATS by a WebSocket.
+    /// Whether this is a NATS client over WebSocket.
     pub(crate) fn is_nats_by_websocket(&self) -> bool {
         self.kind == Kind::Client && self.io.websocket().is_some()
     }
 
-    /// Its name in log lines.
+    /// The prefix that identifies the connection in log lines.
     pub(crate) fn label(&self) -> String {
         let websocket = self.io.websocket();
         let kind = match self.kind {
@@ -307,7 +297,7 @@ impl Conn {
         }
     }
 
-    /// The same as monitoring and events name it.
+    /// The client type in monitoring and events.
     pub(crate) fn client_type(&self) -> &'static str {
         if self.is_mqtt() {
             "mqtt"
@@ -318,33 +308,33 @@ impl Conn {
         }
     }
 
-    /// Sends a WebSocket client the reason why its connection ends; for others the server writes it elsewhere.
+    /// Sends a close frame with `reason` if this is a WebSocket.
     pub(crate) fn say_goodbye(&self, reason: CloseReason) {
         self.io.say_goodbye(reason.websocket_code(), reason.text());
     }
 
-    /// Sets the identity at the end of its log lines.
+    /// Sets the identity that is appended to the label in log lines.
     pub(crate) fn identify(&self, identity: String) {
         *self.identity.lock() = identity;
     }
 
-    /// Address of the client, as far as it is known.
+    /// The client's address, preferring the one that a proxy reported.
     pub(crate) fn client(&self) -> SocketAddr {
         let address = self.proxied.get().unwrap_or(&self.address);
         SocketAddr::new(address.ip().to_canonical(), address.port())
     }
 
-    /// Whether it hears its own messages.
+    /// Whether the client receives its own messages.
     pub(crate) fn echo(&self) -> bool {
         self.echo.load(Ordering::Relaxed)
     }
 
-    /// Whether it wants a 503 for a request that nobody takes.
+    /// Whether the client wants a 503 for a request without responders.
     pub(crate) fn wants_no_responders(&self) -> bool {
         self.no_responders.load(Ordering::Relaxed)
     }
 
-    /// Whether it understands headers.
+    /// Whether the other side supports message headers.
     pub(crate) fn headers(&self) -> bool {
         self.headers.load(Ordering::Relaxed)
     }
@@ -354,12 +344,11 @@ impl Conn {
         self.headers.store(headers, Ordering::Relaxed);
     }
 
-    /// Whether it has ended.
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Closes the connection: its task writes queued bytes and ends. The first reason counts.
+    /// Closes the connection: its task flushes the backlog and exits. Only the first reason is recorded.
     pub(crate) fn close(&self, reason: CloseReason) {
         {
             let mut facts = self.facts.lock();
@@ -389,7 +378,7 @@ impl Conn {
         tracing::info!("{} - Slow Consumer Detected: {exceeded}", self.label());
     }
 
-    /// Takes on what `user` may do.
+    /// Sets the user and permissions.
     pub(crate) fn permit(&self, user: Option<String>, permissions: Option<Arc<Permissions>>) {
         let answers = permissions.as_ref().is_some_and(|p| p.responses.is_some());
         self.answers.store(answers, Ordering::Relaxed);
@@ -397,8 +386,8 @@ impl Conn {
         (facts.user, facts.permissions) = (user, permissions);
     }
 
-    /// Whether a message that is routed on `to` and shown as `subject` may reach the client's subscription in `queue`. The two
-    /// differ for a consumer's delivery; denying either hides it.
+    /// Whether a message routed on `to` with the visible subject `subject` may be delivered to a subscription in
+    /// `queue`. The two subjects differ for a consumer's delivery; both must be allowed.
     pub(crate) fn may_receive(&self, to: &[u8], subject: &[u8], queue: Option<&[u8]>) -> bool {
         let facts = self.facts.lock();
         let permissions = facts.permissions.as_deref();
@@ -407,7 +396,7 @@ impl Conn {
         allows(to) && (to == subject || allows(subject))
     }
 
-    /// Notes a request that was delivered to it, which it may answer.
+    /// Grants permission to respond on `reply`, for a request delivered to a client with `allow_responses`.
     pub(crate) fn note_request(&self, reply: &[u8]) {
         if !self.answers.load(Ordering::Relaxed) {
             return;
@@ -428,7 +417,7 @@ impl Conn {
         }
     }
 
-    /// Whether it may publish on `subject` as the answer to a request; uses that permission up.
+    /// Whether the client may publish on `subject` as a response. Uses up one of the allowed responses.
     pub(crate) fn may_answer(&self, subject: &[u8]) -> bool {
         if !self.answers.load(Ordering::Relaxed) {
             return false;
@@ -450,7 +439,7 @@ impl Conn {
         true
     }
 
-    /// Takes one of its subscriptions away.
+    /// Removes a subscription from the connection and its account.
     pub(crate) fn drop_sub(&self, sub: &Arc<Sub>) {
         let account = {
             let mut facts = self.facts.lock();
@@ -467,7 +456,7 @@ impl Conn {
         self.trace_unsubscribed(&sub.sid);
     }
 
-    /// Removes it from its account and the server after its task has failed.
+    /// Closes the connection and removes its subscriptions after its task has panicked.
     pub(crate) fn abandon(&self) {
         self.close(CloseReason::ProtocolViolation);
         let (account, subs) = {
@@ -480,7 +469,7 @@ impl Conn {
         self.outbound.discard();
     }
 
-    /// Sends it an INFO that it did not ask for.
+    /// Sends an asynchronous INFO.
     pub(crate) fn inform(&self, info: &Info) {
         let mut out = Vec::new();
         info.encode(&mut out);
@@ -490,7 +479,7 @@ impl Conn {
         }
     }
 
-    /// Logs a message that is sent, when traffic is logged.
+    /// Logs an outgoing message if protocol tracing is on.
     pub(crate) fn trace_out(&self, parts: &Parts<'_>, headers_len: usize) {
         if log::traces() {
             let line = [parts.head, parts.sid, parts.tail].concat();
@@ -504,7 +493,7 @@ impl Conn {
         }
     }
 
-    /// Logs the end of a subscription, when traffic is logged.
+    /// Logs the removal of a subscription if protocol tracing is on.
     pub(crate) fn trace_unsubscribed(&self, sid: &[u8]) {
         if log::traces() {
             tracing::trace!("{} - <-> [DELSUB {}]", self.label(), String::from_utf8_lossy(sid));

@@ -1,11 +1,11 @@
-//! A message as it is queued for a connection: borrowed, cut where receivers differ.
+//! A borrowed outbound message, split into the parts that are shared and those that differ per subscriber.
 
 use bytes::Bytes;
 
-/// Closes a message of the NATS protocol.
+/// Terminates a message in the NATS protocol.
 pub(crate) const LINE_END: &[u8] = b"\r\n";
 
-/// One message, cut so that a fan-out encodes the common parts once.
+/// One message, split so that a fan-out encodes the common parts once.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Parts<'a> {
     /// `MSG subject ` or `HMSG subject `.
@@ -16,9 +16,9 @@ pub(crate) struct Parts<'a> {
     pub(crate) tail: &'a [u8],
     /// Headers and payload.
     pub(crate) body: &'a [u8],
-    /// The line end that closes it, where the protocol has one.
+    /// The terminating line end, if the protocol has one.
     pub(crate) end: &'static [u8],
-    /// The same bytes, when they can be shared.
+    /// `body` as a reference-counted buffer, if it can be shared without copying.
     pub(crate) shared: Option<&'a Bytes>,
 }
 

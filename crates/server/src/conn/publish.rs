@@ -72,7 +72,7 @@ impl Session {
         }
     }
 
-    /// Decides whether the client may publish to `subject` and name `reply` for answers.
+    /// Checks whether the client may publish to `subject` with the reply subject `reply`.
     pub(super) fn check_publish(&mut self, subject: &[u8], reply: Option<&[u8]>) -> Result<(), ServerError> {
         if !self.may_publish(subject) {
             return Err(ServerError::PublishDenied {
@@ -105,7 +105,7 @@ impl Session {
     }
 }
 
-/// Tells the publisher that there are no responders, by its own subscription only.
+/// Sends a 503 no-responders status, only to the publisher's own subscription on `reply`.
 pub(crate) fn say_no_responders(lane: &mut Lane, publisher: &Arc<Conn>, reply: &[u8], subject: &[u8]) {
     let block = no_responders(subject);
     let found = lane.matches(reply);

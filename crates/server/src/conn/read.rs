@@ -1,8 +1,8 @@
-//! The inbound side of a connection: reads as much as there is, parses it in place, keeps what is left of a half-read
-//! operation. Never writes and never waits.
+//! The inbound side of a connection: reads available input, parses it in place, and buffers an incomplete operation.
+//! Never writes and never waits.
 //!
-//! The read buffer belongs to the thread: a connection holds memory only for the beginning of an operation whose end has
-//! not come. Messages that are too large to be worth copying are read into a buffer of their own and shared from there.
+//! The read buffer is thread-local, so a connection holds memory only for an incomplete operation. Messages too large
+//! to copy cheaply are read into a per-connection buffer, which subscribers then share.
 
 use std::cell::RefCell;
 use std::io;
@@ -17,10 +17,10 @@ use super::write::SHARE_BYTES_MIN;
 use super::{CloseReason, spare};
 use crate::clock;
 
-/// One read asks the kernel for this much at most.
+/// Maximum size of one socket read.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Least room for a read into a buffer of the connection. A message gets that much behind its end, so that its last bytes
-/// need no larger buffer.
+/// Minimum free space for a read into the connection's own buffer. This much is also reserved after a message, so that
+/// reading its last bytes does not grow the buffer.
 const ROOM_BYTES_MIN: usize = READ_BYTES_MAX / 2;
 /// Initial and largest read size for messages that are too large to copy. It doubles whenever a read fills the buffer, so
 /// that a busy connection needs few calls and a quiet one little memory.
@@ -40,11 +40,11 @@ fn has_more_lines(bytes: &[u8]) -> bool {
 
 /// Outcome of a read.
 pub(super) enum Read {
-    /// Bytes were dealt with; whether the buffer was full.
+    /// Input was processed; `more` is set if it filled the buffer.
     Some { more: bool },
-    /// Nothing is there.
+    /// No input is available.
     Blocked,
-    /// The connection ends.
+    /// End of input, or a read error.
     Ended,
 }
 
@@ -53,7 +53,7 @@ impl Task {
     pub(super) fn read(&mut self) -> Read {
         let result = if !self.large && self.carry.len() + self.missing < SHARE_BYTES_MIN {
             BUFFER.with_borrow_mut(|buffer| {
-                // The rest of the last read goes first, so that every read may be as large as there is room.
+                // Copy the leftover of the last read to the front, so that this read can use all remaining space.
                 let left = self.carry.len();
                 buffer[..left].copy_from_slice(&self.carry);
                 count_copy(left);
@@ -87,14 +87,14 @@ impl Task {
         }
     }
 
-    /// A waiting connection holds no memory for its next operation.
+    /// Releases an empty input buffer, so that an idle connection holds no memory.
     fn rest(&mut self) {
         if self.carry.is_empty() {
             spare::give(std::mem::take(&mut self.carry));
         }
     }
 
-    /// Makes room for a large read, in the same buffer if no message shares it. `reserve` would double that buffer.
+    /// Makes space for a large read, reusing the buffer if no message shares it. `reserve` would double the buffer.
     fn make_room(&mut self) {
         let kept = self.carry.len();
         let room = self.large_read.saturating_sub(kept);
@@ -139,7 +139,7 @@ impl Task {
         Ok((n, room))
     }
 
-    /// Limits the bytes of a client before its CONNECT was accepted.
+    /// Enforces the limit on input before the client has logged in.
     fn count_early(&mut self, n: usize) {
         if !self.session.must_log_in() {
             return;
@@ -152,7 +152,7 @@ impl Task {
         }
     }
 
-    /// Acts on `bytes`, the last `fresh` of which have just come.
+    /// Processes `bytes`, of which the last `new_input` bytes were just read.
     fn on_bytes(&mut self, mut bytes: &[u8], fresh: usize) {
         self.session.keepalive.on_bytes(clock::mono());
         let Some(header) = self.skip_proxy_header(bytes) else {
@@ -163,7 +163,7 @@ impl Task {
         if !self.session.must_log_in() {
             return self.parse_bytes(bytes);
         }
-        // Bytes behind the first line count only if that line did not start a login.
+        // Bytes after the first line count only if that line did not start a login.
         let fresh = &bytes[bytes.len().saturating_sub(fresh)..];
         let first_line = memchr::memchr(b'\n', fresh).map_or(fresh.len(), |end| end + 1);
         self.count_early(first_line);
@@ -205,15 +205,15 @@ impl Task {
         }
     }
 
-    /// Whether the next operation, which begins with `next`, must wait: for a login, or because the last ones had so many receivers that others are
-    /// due.
+    /// Whether the next operation, which starts with the byte `next`, must wait: either a login is pending, or the task
+    /// has made so many deliveries that it must yield.
     fn pauses(&mut self, next: u8) -> bool {
         self.session.log_in_without_connect(next);
         self.interrupted = self.session.lane.sent.messages >= DELIVERIES_MAX;
         self.interrupted || self.session.login.is_some() || self.session.conn.is_closed()
     }
 
-    /// Length of the proxy's header that `bytes` begin with; `None` until that is whole, or when it makes no sense.
+    /// Returns the length of the PROXY header at the start of `bytes`; `None` if it is incomplete or invalid.
     fn skip_proxy_header(&mut self, bytes: &[u8]) -> Option<usize> {
         if !self.proxy_header {
             return Some(0);
@@ -238,7 +238,7 @@ impl Task {
         Some(len)
     }
 
-    /// Acts on kept bytes, up to an incomplete operation or a login that has to be waited for.
+    /// Processes buffered input, until an operation is incomplete or must wait.
     pub(super) fn parse_carry(&mut self) {
         self.interrupted = false;
         while !self.carry.is_empty() && !self.session.conn.is_closed() && !self.pauses(self.carry[0]) {
@@ -260,7 +260,7 @@ impl Task {
                     return;
                 }
             };
-            // Large payloads are shared with those they go to, not copied.
+            // Large payloads are shared with subscribers instead of being copied.
             self.large = true;
             let whole = self.carry.split_to(len).freeze();
             if let Step::Op { op, .. } = self.session.parser.parse(&whole) {

@@ -1,4 +1,4 @@
-//! Brings one connection to a changed configuration: its limits, its user and the subscriptions it may keep.
+//! Applies a changed configuration to one client: updates its limits, and revalidates its login and subscriptions.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use super::session::Session;
 use crate::{clock, log};
 
 impl Session {
-    /// Applies the configuration in force, if it has changed.
+    /// Applies the active configuration, if it has changed.
     pub(super) fn refresh(&mut self) {
         if self.conn.is_closed() || self.server.is_live_for(&self.conn, &self.live) {
             return;
@@ -24,13 +24,14 @@ impl Session {
         self.parser.max_control_line = limits.max_control_line_bytes;
         self.parser.max_payload = Some(self.max_payload());
         if self.login.is_some() {
-            // It reads the configuration again before it ends.
+            // The pending login reads the configuration again before it finishes.
         } else if self.connected {
             self.log_in(self.connect.clone(), Cause::Reload);
         } else if !self.is_pinned() {
             self.conn.close(CloseReason::TlsHandshakeFailure);
         } else if self.live.requires_auth() && !self.conn.facts.lock().subs.is_empty() {
-            // It skipped CONNECT while the server was open, and would get messages until the timeout.
+            // The client skipped CONNECT while no authentication was required, and would keep receiving messages until
+            // the timeout.
             self.log_in(Connect::default(), Cause::Silence);
         } else if self.live.requires_auth() || self.conn.is_mqtt() {
             self.auth_deadline
@@ -45,13 +46,13 @@ impl Session {
         self.lane.flush();
     }
 
-    /// Whether `pinned_certs` admit a client that has not logged in; a server without users lets it work all the same.
+    /// Whether `pinned_certs` allow a client that has not logged in, which a server without users still serves.
     fn is_pinned(&self) -> bool {
         let tls = self.live.endpoint_of(&self.conn).zip(self.conn.io.tls());
         tls.is_none_or(|(endpoint, tls)| endpoint.accepts(tls.peer.as_ref()))
     }
 
-    /// Ends subscriptions that are not allowed any more.
+    /// Removes subscriptions that the permissions no longer allow.
     pub(super) fn review_subscriptions(&mut self) {
         let subs: Vec<_> = self.conn.facts.lock().subs.values().cloned().collect();
         for sub in subs {

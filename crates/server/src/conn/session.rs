@@ -1,4 +1,4 @@
-//! A client's session: its login state and permissions. Carries out operations; the socket is in `task.rs`.
+//! A client's session: its login state and permissions. Executes protocol operations; socket I/O is in `task.rs`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use crate::server::Server;
 use crate::unauthenticated::Slot;
 use crate::{clock, log, system};
 
-/// Subjects whose publish permission a session caches.
+/// Maximum number of subjects whose publish permission a session caches.
 const PERMITTED_MAX: usize = 256;
 
-/// State of a connection's task.
+/// Protocol state of a client, owned by its task.
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) server: Arc<Server>,
@@ -44,15 +44,15 @@ pub(super) struct Session {
     pub(super) count: Count,
     /// Bytes read before CONNECT was accepted.
     pub(super) early_bytes: usize,
-    /// Counts it among the unauthenticated connections.
+    /// Counts this connection towards the limit of unauthenticated connections.
     pub(super) slot: Option<Slot>,
-    /// A login that waits for an answer; the session reads no operation before it comes.
+    /// A login in progress. No operation is processed until it finishes.
     pub(super) login: Option<PendingLogin>,
-    /// Results of its login that a revalidation need not repeat.
+    /// Cached results of the login, which a revalidation need not compute again.
     pub(super) evidence: Option<Box<Evidence>>,
-    /// Permissions from its token, if it logged in with one.
+    /// The validated user JWT, if the client logged in with one.
     pub(super) admission: Option<Arc<Admission>>,
-    /// When its token expires.
+    /// When the login expires.
     pub(super) login_end: Option<LoginEnd>,
     /// Nonce that the client signs; empty when no user has a key.
     pub(super) nonce: String,
@@ -150,7 +150,7 @@ impl Session {
                 | ServerError::UserAuthenticationExpired
                 | ServerError::AccountAuthenticationExpired
                 | ServerError::UserAuthenticationRevoked => tracing::debug!("{label} - {}", error.text()),
-                // Their log lines have the text that was sent.
+                // These errors are logged by `on_parse_error`.
                 ServerError::UnknownProtocolOperation | ServerError::MaximumPayload => {}
                 _ => tracing::error!("{label} - {}", error.text()),
             }
@@ -160,7 +160,7 @@ impl Session {
 
     /// Closes the connection of a client whose `bytes` do not parse.
     pub(super) fn on_parse_error(&mut self, error: &ParseError, bytes: &[u8]) {
-        // A client that did not begin with CONNECT gets no text for its error.
+        // A client that did not start with CONNECT gets an authorization violation instead of the parse error.
         if self.must_log_in() && !matches!(bytes, [b'c' | b'C', ..]) {
             return self.lock_out();
         }
@@ -182,12 +182,12 @@ impl Session {
         self.end(error.reply().as_ref(), reason);
     }
 
-    /// Whether the client has yet to present credentials, and cannot do without.
+    /// Whether authentication is required and the client has not logged in yet.
     pub(super) fn must_log_in(&self) -> bool {
         !self.connected && self.live.is_locked()
     }
 
-    /// Whether the client must log in first; closes the connection if it sent another operation.
+    /// Closes the connection and returns `true` if a client that must log in sent anything but CONNECT.
     fn is_locked_out(&mut self, op: &ClientOp<'_>) -> bool {
         if self.auth_deadline.is_none() || matches!(op, ClientOp::Connect { .. }) {
             return false;
@@ -205,7 +205,7 @@ impl Session {
         system::on_refused(&self.server, &self.conn, reason);
     }
 
-    /// Carries out one operation.
+    /// Executes one operation.
     pub(super) fn on_op(&mut self, op: &ClientOp<'_>, shared: Option<&Bytes>) {
         if log::traces() {
             self.trace_in(op);
@@ -247,7 +247,7 @@ impl Session {
 
     fn trace_in(&self, op: &ClientOp<'_>) {
         if matches!(op, ClientOp::Err { .. }) {
-            // It has an error line.
+            // Logged as an error instead.
             return;
         }
         let label = self.conn.label();
@@ -269,7 +269,7 @@ impl Session {
         verdict
     }
 
-    /// Adds the messages and bytes of this round to the counters.
+    /// Adds the received messages to the counters, and flushes the dispatcher.
     pub(super) fn settle(&mut self) {
         if self.count.messages > 0 {
             let count = std::mem::take(&mut self.count);

@@ -1,23 +1,22 @@
-//! Read buffers that busy connections with large messages pass on to each other. A waiting connection holds none, and the
-//! allocator would give each of its bursts other memory.
+//! A pool of read buffers for busy connections with large messages. Idle connections hold no buffer, and without the
+//! pool each burst would get different memory from the allocator.
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
 
-/// Size of a buffer, bytes.
 pub(super) const BYTES: usize = 512 * 1024;
-/// Most buffers that wait for reuse.
+/// Maximum number of pooled buffers.
 const SPARES_MAX: usize = 4;
 
 static SPARES: Mutex<Vec<BytesMut>> = Mutex::new(Vec::new());
 
-/// An empty buffer of [`BYTES`].
+/// Returns an empty buffer of [`BUFFER_BYTES`].
 pub(super) fn take() -> BytesMut {
     let spare = SPARES.lock().pop();
     spare.unwrap_or_else(|| BytesMut::with_capacity(BYTES))
 }
 
-/// Keeps the empty `buffer` if it has the usual size and no message shares it.
+/// Returns the empty `buffer` to the pool if it has the standard size and no message shares it.
 pub(super) fn give(mut buffer: BytesMut) {
     if buffer.try_reclaim(BYTES) && buffer.capacity() == BYTES {
         let mut spares = SPARES.lock();

@@ -20,7 +20,7 @@ impl Session {
         let sub = Sub::client(&self.conn, subject, queue, sid, filtered);
         let fresh = {
             let mut facts = self.conn.facts.lock();
-            // The same id again changes nothing.
+            // A duplicate sid is ignored.
             let fresh = !facts.subs.contains_key(sid);
             if fresh {
                 facts.subs.insert(sid.into(), Arc::clone(&sub));
@@ -58,7 +58,7 @@ impl Session {
         Ok(verdict)
     }
 
-    /// Whether the client's permissions let it subscribe.
+    /// Checks only the client's subscribe permissions.
     pub(super) fn verdict(&self, subject: &[u8], queue: Option<&[u8]>) -> Verdict {
         decide(
             self.party,

@@ -1,9 +1,9 @@
-//! A connection's task: reads, lets the session act on what was read, flushes once per read, keeps time, and cleans up.
+//! A connection's task: reads input, passes it to the session, flushes once per read, runs timers, and cleans up.
 //!
 //! ```text
-//!   socket ─▶ read buffer ─▶ parse in place ─▶ Session::on_op ─▶ lane ─▶ flush touched connections
+//!   socket ─▶ read buffer ─▶ parse in place ─▶ Session::on_op ─▶ dispatcher ─▶ flush receivers
 //! ```
-//! How the bytes come in is in `read.rs`.
+//! Reading and parsing are in `read.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,9 +23,9 @@ use crate::router::lane::Lane;
 use crate::server::Server;
 use crate::{clock, log};
 
-/// Most reads in a row before other tasks run.
+/// Maximum number of consecutive reads before the task yields.
 const READS_MAX: usize = 16;
-/// Longest time of reads in a row, nanoseconds.
+/// Maximum time spent on consecutive reads before the task yields.
 const TURN_NS: u64 = 2_000_000;
 /// Longest pause of a producer for one slow receiver.
 const STALL_MAX: Duration = Duration::from_millis(10);
@@ -35,7 +35,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(1);
 /// Serves one connection until it ends.
 pub(crate) async fn serve(server: Arc<Server>, conn: Arc<Conn>) {
     let mut task = Task::new(&server, &conn);
-    // Begin and end have their state elsewhere: there would be room for it in the task of each client.
+    // Setup and teardown are boxed, so that their state does not enlarge every client's task.
     Box::pin(task.begin()).await;
     task.run().await;
     Box::pin(task.finish()).await;
@@ -48,19 +48,19 @@ pub(crate) async fn serve(server: Arc<Server>, conn: Arc<Conn>) {
 )]
 pub(super) struct Task {
     pub(super) session: Session,
-    /// The start of an operation whose end has not arrived.
+    /// Unprocessed input: usually the start of an incomplete operation.
     pub(super) carry: BytesMut,
-    /// Bytes missing until that end, if known.
+    /// Bytes needed to complete that operation; 0 if unknown.
     pub(super) missing: usize,
-    /// Whether its messages are large: those are read where they can be shared.
+    /// Whether the client sends large messages, which are read into a shareable buffer.
     pub(super) large: bool,
-    /// Size of one read while its messages are large, bytes.
+    /// Read size while the client sends large messages.
     pub(super) large_read: usize,
-    /// Whether `carry` begins with operations that waited for other clients.
+    /// Whether `input` starts with operations that were postponed so that other tasks could run.
     pub(super) interrupted: bool,
-    /// Whether bytes were left after input that could not be read.
+    /// Whether more input followed the line that failed to parse.
     pub(super) unread: bool,
-    /// Whether a proxy's header may come first.
+    /// Whether the input may start with a PROXY protocol header.
     pub(super) proxy_header: bool,
 }
 
@@ -101,7 +101,7 @@ impl Task {
                 }
             };
             let event = timeout(wait, ready).await;
-            // First, so that no operation that was sent after a reload runs with the former permissions.
+            // Before reading, so that no operation sent after a reload runs with the old permissions.
             self.session.refresh();
             match event {
                 _ if conn.is_closed() || self.session.login.is_some() => {}
@@ -198,8 +198,8 @@ impl Task {
         tokio::task::yield_now().await;
     }
 
-    /// Flushes the output of the bytes read. If they had too many receivers for one turn, handles the rest piece by piece, with
-    /// pauses for other tasks.
+    /// Flushes the output caused by the last read. If the read was interrupted after too many deliveries, processes the
+    /// rest in batches and yields between them.
     pub(super) async fn finish_round(&mut self) {
         loop {
             self.session.settle();
@@ -218,7 +218,7 @@ impl Task {
             && !Arc::ptr_eq(&slow, &self.session.conn)
             && !self.session.live.options.no_fast_producer_stall
         {
-            // Made before looking, so that nothing that happens in between is missed.
+            // Register before checking the backlog, so that no notification is missed.
             let drained = slow.outbound.drained.notified();
             let most = match slow.outbound.backlog() {
                 Backlog::Small => Duration::ZERO,
@@ -239,8 +239,8 @@ impl Task {
         self.session.wait_for_room().await;
     }
 
-    /// Whether the client is in the middle of an operation that is too large. nats-server ends such a connection by a reset,
-    /// from which clients know the reason.
+    /// Whether the client is in the middle of an oversized operation. nats-server closes such a connection with a TCP
+    /// reset, which clients rely on to detect the cause.
     fn cuts_off(&self, reason: CloseReason) -> bool {
         let too_large = matches!(
             reason,
@@ -249,7 +249,7 @@ impl Task {
         too_large && (self.unread || matches!(self.session.conn.io.try_read(&mut [0]), Ok(1)))
     }
 
-    /// Logs a long pause of the client, so that its owner learns why it is slow.
+    /// Logs a long producer stall, rate-limited, to explain why the client is slow.
     fn report_stall(&self, waited: Duration) {
         if waited < STALL_MAX {
             return;

@@ -1,4 +1,4 @@
-//! Starts the trace of a client's message, also of one that is too large to be read. Routes nothing but trace events.
+//! Starts the message trace for a client's publish, including one that exceeds `max_payload`. Routes only trace events.
 
 use std::ops::ControlFlow;
 
@@ -65,7 +65,7 @@ impl Session {
             headers,
             size,
         };
-        // The permission to answer a request does not count: it is for a limited number of messages.
+        // `allow_responses` is ignored here, since it permits only a limited number of messages.
         let permissions = self.permissions.as_deref();
         let party = self.party;
         let may_publish =

@@ -1,8 +1,8 @@
-//! The outbound side of a connection: its backlog, who writes that to the socket, and when the client is too slow.
+//! The outbound side of a connection: the backlog, flushing, and slow consumer detection.
 //!
-//! Any task may queue; the bytes of one call stay together. Whoever queued first flushes once, at the end of its batch,
-//! straight from its own task; only when the socket would block does the connection's own task take over. Never blocks
-//! and never awaits.
+//! Any task may queue bytes, and the bytes of one call stay contiguous. The first task to queue claims the flush, and
+//! writes to the socket itself at the end of its batch. The connection's own task takes over only if the socket would
+//! block. Nothing here blocks or awaits.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -16,10 +16,10 @@ pub(crate) use super::parts::{LINE_END, Parts};
 
 /// Payloads of at least this many bytes are shared with the read buffer instead of being copied.
 pub(crate) const SHARE_BYTES_MIN: usize = 3 * 1024;
-/// A copied chunk is closed at this size, so that one connection's backlog is many moderate allocations.
+/// A new copied chunk is started at this size, so that a backlog consists of moderate allocations.
 const CHUNK_BYTES_MAX: usize = 128 * 1024;
-/// Producers pause for a moment beyond this backlog: what waits stays in the processor's caches, and memory that grew with
-/// a backlog need not be made and cleared over and over.
+/// Producers pause briefly above this backlog. This keeps the backlog in the CPU caches, and avoids allocating and
+/// zeroing large buffers repeatedly.
 const PAUSE_BYTES: usize = 1024 * 1024;
 
 const _: () = assert!(SHARE_BYTES_MIN < CHUNK_BYTES_MAX);
@@ -27,22 +27,22 @@ const _: () = assert!(SHARE_BYTES_MIN < CHUNK_BYTES_MAX);
 /// Outcome of queueing bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Queued {
-    /// Queued, and the caller is now the one who must flush.
+    /// Queued; the caller must flush.
     Claimed,
-    /// Queued; somebody else has promised to flush.
+    /// Queued; another task will flush.
     Joined,
     /// Not queued: the connection is closed.
     Closed,
-    /// Not queued: more than the connection's `max_pending` waits already. The caller closes it.
+    /// Not queued: the backlog would exceed `max_pending`. The caller must close the connection.
     TooSlow,
 }
 
 /// Outcome of a flush.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flushed {
-    /// The caller's bytes are written, or another writer is at it.
+    /// The backlog is written, or another task is writing it.
     Done,
-    /// The socket would block; the connection's task goes on when it is writable.
+    /// The socket would block; the connection's task resumes when it is writable.
     Blocked,
     /// The socket failed.
     Failed,
@@ -77,7 +77,7 @@ struct State {
     blocked: bool,
     /// Bytes that must be written before the write deadline.
     late: Option<BlockedBacklog>,
-    /// When the socket first blocked on the present backlog.
+    /// When the socket first blocked on the current backlog.
     behind: Option<Instant>,
     /// Whether every write restarts the deadline.
     retry: bool,
@@ -92,7 +92,7 @@ struct State {
 #[derive(Debug, Clone, Copy)]
 struct BlockedBacklog {
     since: Instant,
-    /// Bytes of it still to write.
+    /// Bytes of that backlog that are not written yet.
     left: usize,
 }
 
@@ -107,7 +107,7 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// An empty queue that refuses beyond `limit` pending bytes. With `retry` a write that comes on is never late.
+    /// Creates a queue that holds up to `limit` bytes. With `retry`, any write progress restarts the write deadline.
     pub(crate) fn new(limit: usize, retry: bool) -> Self {
         Self {
             state: Mutex::new(State {
@@ -153,7 +153,7 @@ impl Outbound {
         (state.claim(), pause)
     }
 
-    /// Queues protocol bytes that are no message (`INFO`, `PING`, `-ERR`…).
+    /// Queues a protocol line that is not a message, such as `INFO`, `PING` or `-ERR`.
     pub(crate) fn queue_protocol(&self, bytes: &[u8]) -> Queued {
         let mut state = self.state.lock();
         if let Some(refused) = state.refuse(bytes.len()) {
@@ -191,7 +191,7 @@ impl Outbound {
             match outcome {
                 Ok(progress) => {
                     if state.gone {
-                        // The connection was closed meanwhile, and its bytes with it.
+                        // The backlog was discarded during the write.
                         return Flushed::Failed;
                     }
                     let before = state.pending;
@@ -223,19 +223,19 @@ impl Outbound {
         }
     }
 
-    /// The socket is writable again: the connection's task goes on with the backlog.
+    /// Resumes writing once the socket is writable again.
     pub(crate) fn resume(&self, io: &Io) -> Flushed {
         self.state.lock().blocked = false;
         self.flush(io)
     }
 
-    /// When the write deadline began, while the socket blocks.
+    /// The start of the write deadline, if the socket is blocked.
     pub(crate) fn blocked_since(&self) -> Option<Instant> {
         let state = self.state.lock();
         state.late.filter(|_| state.blocked).map(|late| late.since)
     }
 
-    /// When the socket first blocked on the present backlog.
+    /// When the socket first blocked on the current backlog.
     pub(crate) fn behind_since(&self) -> Option<Instant> {
         self.state.lock().behind
     }
@@ -276,7 +276,7 @@ impl Outbound {
         self.state.lock().close();
     }
 
-    /// Refuses everything from now on; what is queued already may still be flushed once by the closing task.
+    /// Rejects all further bytes. The closing task may still flush what is queued.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.wake.notify_one();
@@ -289,7 +289,7 @@ impl State {
         if self.closed {
             return Some(Queued::Closed);
         }
-        // A single message larger than the limit may pass when nothing waits.
+        // A single message larger than the limit is accepted if the backlog is empty.
         if self.pending > 0 && self.pending + len > self.limit {
             return Some(Queued::TooSlow);
         }
@@ -310,7 +310,7 @@ impl State {
         if self.tail.capacity() == 0 {
             self.tail = pool_take();
         } else if !self.tail.is_empty() && self.tail.len() + len > CHUNK_BYTES_MAX {
-            // The next chunk will be filled too: growing there step by step would copy it once more.
+            // The next chunk will probably fill up too, and growing it gradually would copy it again.
             let mut next = pool_take();
             next.reserve(CHUNK_BYTES_MAX);
             let full = std::mem::replace(&mut self.tail, next);
@@ -340,7 +340,8 @@ impl State {
         self.written = written;
     }
 
-    /// The socket took `taken` bytes and no more. The deadline is for all that waited when it began, as in nats-server.
+    /// Records that the socket blocked after `written` bytes. As in nats-server, the deadline covers all bytes that
+    /// were pending when it started.
     fn on_blocked(&mut self, taken: usize, now: Instant) {
         self.blocked = true;
         self.behind.get_or_insert(now);
@@ -373,7 +374,8 @@ mod tests {
 
     use super::*;
 
-    /// Since when a write is late, in seconds, after the socket took so many bytes of 100 in each second.
+    /// The second at which the write deadline started, after the given bytes of a 100-byte backlog were written in each
+    /// second.
     fn late_since(retry: bool, taken: &[usize]) -> u64 {
         let start = Instant::now();
         let mut state = State {

@@ -1,4 +1,5 @@
-//! Requests to HTTP servers that the configuration or certificates name. Callers set the time limit and interpret the answers.
+//! HTTP client for URLs from the configuration or from certificates. Callers set the timeout and interpret the
+//! responses.
 
 mod proxy;
 
@@ -17,7 +18,7 @@ use crate::tls::Endpoint;
 
 const REDIRECTS_MAX: usize = 10;
 
-/// TLS of servers for which nothing is configured: they show a certificate of an authority that the system knows.
+/// Default TLS settings, which verify the server against the system's root certificates.
 static SYSTEM_TLS: LazyLock<Result<Endpoint, String>> =
     LazyLock::new(|| Endpoint::of_client(&Tls::default()));
 static PROXIES: LazyLock<Proxies> = LazyLock::new(|| Proxies::new(|name| std::env::var(name).ok()));
@@ -36,7 +37,7 @@ pub(crate) async fn get(
     send(request, bytes_max).await
 }
 
-/// Returns the answer of `url` to `body`.
+/// Posts `body` to `url` and returns the response body.
 ///
 /// # Errors
 /// As [`get`].
@@ -59,7 +60,7 @@ fn tls_config(url: &HttpUrl, tls: Option<&Endpoint>) -> Result<ClientConfig, Str
             .clone()
             .ok_or_else(|| "this tls block is for a listener".into()),
         Err(why) if url.tls => Err(why.clone()),
-        // Plain HTTP works on a system without authorities.
+        // Plain HTTP must work on a system without root certificates.
         Err(_) => {
             let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
             let builder = builder

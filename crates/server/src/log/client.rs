@@ -1,5 +1,5 @@
-//! Words of the log about clients: their names, operations, messages and refusals. Texts are those of
-//! nats-server, since tools read them; nothing here writes a line.
+//! Formats log texts about clients: identities, operations, payloads and violations. The texts match nats-server's,
+//! since tools parse them. Nothing here writes to the log.
 
 use natterjack_auth::jwt::Admission;
 use natterjack_proto::quote::quote;
@@ -7,11 +7,11 @@ use natterjack_proto::{ClientOp, Connect, ParseError, Publish, ServerError};
 
 use crate::conn::Facts;
 
-/// Stands for a secret.
+/// Replaces secrets.
 const REDACTED: &str = "[REDACTED]";
 /// Fields of CONNECT that are secret.
 const SECRETS: [&str; 6] = ["pass", "auth_token", "nkey", "sig", "proxy_sig", "jwt"];
-/// Where the states of nats-server's parser begin for the letters of each verb (`parser.go`).
+/// The first state number of each verb in nats-server's parser (`parser.go`).
 const STATES: [(&[u8], usize); 8] = [
     (b"+OK", 1),
     (b"-ERR", 4),
@@ -22,11 +22,11 @@ const STATES: [(&[u8], usize); 8] = [
     (b"UNSUB", 59),
     (b"INFO", 71),
 ];
-/// The same behind a payload.
+/// The parser state after a payload.
 const STATE_OF_PAYLOAD_END: usize = 41;
 
-/// Names a client as each of its lines does once it is logged in: ` - "v1.2:go:shop" - "ACCOUNT/user:NAME"`. `user` is
-/// whom it became without naming itself.
+/// The suffix that identifies a logged-in client in log lines: ` - "v1.2:go:shop" - "ACCOUNT/user:NAME"`. `user` is
+/// used if CONNECT names none.
 pub(crate) fn identity(connect: &Connect, account: &str, user: Option<&str>) -> String {
     let version = match connect.version.as_str() {
         "" => String::new(),
@@ -44,7 +44,7 @@ pub(crate) fn identity(connect: &Connect, account: &str, user: Option<&str>) -> 
     text
 }
 
-/// The same for a client that came by a token.
+/// Like [`identity`], for a client that logged in with a JWT.
 pub(crate) fn identity_by_token(connect: &Connect, admission: &Admission) -> String {
     let account = &admission.tenant.claims;
     let user = admission.identity.user.as_deref().unwrap_or_default();
@@ -74,7 +74,7 @@ fn user_of(connect: &Connect, user: Option<&str>) -> Option<String> {
     }
 }
 
-/// The user that a refused login named.
+/// Describes the credentials of a rejected login.
 pub(crate) fn credentials(connect: &Connect) -> String {
     if let Some(key) = given(&connect.nkey) {
         format!(" - Nkey {}", quote(key.as_bytes()))
@@ -97,7 +97,7 @@ pub(crate) fn user(facts: &Facts) -> String {
     }
 }
 
-/// An operation of a client, without its payload.
+/// Formats a client's operation, without its payload.
 pub(crate) fn received(op: &ClientOp<'_>) -> String {
     let words = |parts: &[&[u8]]| {
         let parts: Vec<_> = parts.iter().map(|part| String::from_utf8_lossy(part)).collect();
@@ -138,7 +138,8 @@ pub(crate) fn redacted(json: &str) -> String {
     let mut text = json.to_owned();
     for key in SECRETS {
         let name = format!("\"{key}\"");
-        // Keys count in any case, and a value may look like one. From the end, so that the other places stay.
+        // Keys are case-insensitive, and a value may look like a key. Replace from the end, so that earlier offsets
+        // stay valid.
         let lower = text.to_ascii_lowercase();
         for (at, _) in lower.rmatch_indices(&name) {
             let behind = text.get(at + name.len()..).unwrap_or_default();
@@ -153,7 +154,7 @@ pub(crate) fn redacted(json: &str) -> String {
                 escaped = c == '\\' && !escaped;
                 ends
             });
-            // Without its end all that follows may be the secret.
+            // If the string is unterminated, all remaining text may be the secret.
             let end = end.map_or(text.len(), |end| start + end);
             text.replace_range(start..end, REDACTED);
         }
@@ -161,7 +162,7 @@ pub(crate) fn redacted(json: &str) -> String {
     text
 }
 
-/// Protocol bytes for a client as traces show them; an INFO is not shown.
+/// Formats an outgoing protocol line for tracing. INFO is not traced.
 pub(crate) fn sent(bytes: &[u8]) -> Option<String> {
     let line = String::from_utf8_lossy(bytes.trim_ascii_end());
     let text = line.strip_prefix('+').unwrap_or(&line);
@@ -172,8 +173,8 @@ pub(crate) fn sent(bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// The log line for a refused operation that leaves the connection open; `sid` is the subscription's. `None` for an
-/// operation that is only malformed.
+/// The log line for a denied operation that leaves the connection open; `sid` identifies the subscription. Returns
+/// `None` for an operation that is only malformed.
 pub(crate) fn violation(error: &ServerError, sid: &[u8]) -> Option<String> {
     let sid = String::from_utf8_lossy(sid);
     Some(match error {
@@ -198,7 +199,8 @@ pub(crate) fn violation(error: &ServerError, sid: &[u8]) -> Option<String> {
     })
 }
 
-/// The line about `bytes` that are no operation. A line that is too long has one by its refusal.
+/// The log line for a parse error in `bytes`. Returns `None` for an oversized control line, which is logged with its
+/// `-ERR`.
 pub(crate) fn parse_error(error: &ParseError, bytes: &[u8]) -> Option<String> {
     match error {
         ParseError::UnknownOperation { at, proto } => {
@@ -212,13 +214,13 @@ pub(crate) fn parse_error(error: &ParseError, bytes: &[u8]) -> Option<String> {
     }
 }
 
-/// Where nats-server's parser would be at the byte `at` of an operation.
+/// The state that nats-server's parser would be in at byte `at` of an operation.
 fn state(bytes: &[u8], at: usize) -> usize {
     let read = bytes.get(..at).unwrap_or_default();
     if read.is_empty() {
         return 0;
     }
-    // PING and PONG part from PUB behind their first letter.
+    // PING and PONG diverge from PUB after the first letter.
     let begins = |verb: &[u8]| {
         verb.get(..at)
             .is_some_and(|start| start.eq_ignore_ascii_case(read))
@@ -230,7 +232,7 @@ fn state(bytes: &[u8], at: usize) -> usize {
     verb.map_or(STATE_OF_PAYLOAD_END, |(_, first)| first + at - 1)
 }
 
-/// The line of an operation whose arguments were refused, for traces.
+/// The control line of an operation with invalid arguments, for tracing.
 pub(crate) fn refused_line(error: &ParseError, bytes: &[u8]) -> Option<String> {
     if matches!(
         error,
@@ -242,7 +244,7 @@ pub(crate) fn refused_line(error: &ParseError, bytes: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
 }
 
-/// A payload with its headers, cut to `most` bytes (0 shows all). With `only_headers` nothing else is shown.
+/// Formats headers and payload, truncated to `limit` bytes (0 for no limit). `only_headers` omits the payload.
 pub(crate) fn payload(headers: &[u8], payload: &[u8], most: usize, only_headers: bool) -> Option<String> {
     let whole = match only_headers {
         true => headers.strip_suffix(b"\r\n\r\n").unwrap_or(headers).to_vec(),

@@ -1,5 +1,4 @@
-//! The log file: written at its end, set aside under a dated name once it is large, of which only so many are kept.
-//! Does not know how a line looks.
+//! The log file: appending, rotation by size, and purging of old backups. Line formats are in `mod.rs`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -10,26 +9,26 @@ use jiff::Zoned;
 
 /// Owner and group may read the file, as with nats-server.
 const MODE: u32 = 0o640;
-/// Numbers of a date and a time, as far as the second, in the name of a file set aside.
+/// Number of date and time fields, down to the second, in the name of a backup.
 const STAMP_NUMBERS: usize = 6;
 
-/// When a log file is set aside, and how many are kept.
+/// Log rotation settings.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rotation {
-    /// Size beyond which it is set aside; 0 never.
+    /// The file is rotated above this size; 0 disables rotation.
     pub(super) size_limit_bytes: u64,
-    /// Files kept, the one in use among them; 0 all.
+    /// Number of files to keep, including the current one; 0 keeps all.
     pub(super) max_files: u64,
 }
 
-/// A step in replacing a large log file, to be said in the fresh one.
+/// A step of a rotation, to be logged in the new file.
 #[derive(Debug, PartialEq)]
 pub(super) enum Rotated {
-    /// The file goes on under this name.
+    /// The old file was renamed to this path.
     Saved(PathBuf),
-    /// The oldest were removed.
+    /// An old backup was removed.
     Purged(String),
-    /// One that should be removed could not be.
+    /// An old backup could not be removed.
     Kept(PathBuf, String),
 }
 
@@ -42,10 +41,10 @@ pub(super) struct LogFile {
 }
 
 impl LogFile {
-    /// Opens the file at `path`, or makes it.
+    /// Opens or creates the file at `path`.
     ///
     /// # Errors
-    /// When it cannot be opened.
+    /// The file cannot be opened.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut options = OpenOptions::new();
         let file = options.create(true).append(true).mode(MODE).open(path)?;
@@ -57,7 +56,6 @@ impl LogFile {
         })
     }
 
-    /// Where it is.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
@@ -68,14 +66,14 @@ impl LogFile {
         self.written += line.len() as u64;
     }
 
-    /// Whether it is time to set it aside.
+    /// Whether the file exceeds the size limit.
     pub(super) const fn is_large(&self, rotation: Rotation) -> bool {
         rotation.size_limit_bytes > 0 && self.written > rotation.size_limit_bytes
     }
 
-    /// Renames the file to a name with the time `now`, begins a new one, and removes the oldest renamed ones. A file that was
-    /// deleted or moved meanwhile is only replaced. If no new file can be made, the size limit grows for the next attempt, and
-    /// a deleted file is emptied, since its growth would stay unseen.
+    /// Renames the file with the timestamp `now`, starts a new one, and purges the oldest backups. A file that was
+    /// deleted or moved in the meantime is just replaced. If no new file can be created, the next attempt waits for
+    /// another size limit's worth of output, and a deleted file is truncated, since it would grow unnoticed.
     pub(super) fn rotate(&mut self, rotation: Rotation, now: &Zoned) -> Vec<Rotated> {
         let mut name = self.path.clone().into_os_string();
         name.push(now.strftime(".%Y.%m.%d.%H.%M.%S.%9f").to_string());
@@ -125,7 +123,7 @@ impl LogFile {
     }
 }
 
-/// Which of `names` are older files of the log `base` than the `kept` youngest, oldest first.
+/// Returns the backups of the log `base` among `names`, oldest first, except for the newest `keep`.
 fn surplus(names: Vec<String>, base: &str, kept: usize) -> Vec<String> {
     let mut saved: Vec<String> = names
         .into_iter()
@@ -139,7 +137,7 @@ fn surplus(names: Vec<String>, base: &str, kept: usize) -> Vec<String> {
     saved
 }
 
-/// Whether `text` says when a file was set aside: a date that exists and a time, with or without a fraction of a second.
+/// Whether `text` is the timestamp of a backup: a valid date and time, with an optional fraction of a second.
 fn is_stamp(text: &str) -> bool {
     let parts: Vec<&str> = text.splitn(STAMP_NUMBERS + 1, '.').collect();
     let Some((numbers, fraction)) = parts.split_at_checked(STAMP_NUMBERS) else {

@@ -29,7 +29,7 @@ use crate::configuration::file_error;
 use file::{LogFile, Rotated, Rotation};
 use syslog::Syslog;
 
-/// Target of lines after which the server ends.
+/// The `tracing` target of fatal errors, after which the server exits.
 pub(crate) const FATAL: &str = "natterjack_server::fatal";
 
 /// Labels of lines, and the levels they stand for in JSON.
@@ -79,29 +79,29 @@ enum Sink {
     Syslog(Syslog),
 }
 
-/// The lines of the process, for what changes them while it runs.
+/// The process-wide logger.
 static INSTALLED: OnceLock<Lines> = OnceLock::new();
-/// Whether traffic is logged: asked for each operation.
+/// Whether protocol tracing is on; checked for each operation.
 static TRACES: AtomicBool = AtomicBool::new(false);
 
-/// Whether traffic is logged.
+/// Whether protocol tracing is on.
 pub(crate) fn traces() -> bool {
     TRACES.load(Ordering::Relaxed)
 }
 
-/// A payload with its headers as traces show it, if they do.
+/// Formats headers and payload for protocol tracing, if the settings show any of them.
 pub(crate) fn payload(headers: &[u8], payload: &[u8]) -> Option<String> {
     let settings = INSTALLED.get()?.settings.load();
     let (most, only_headers) = (settings.max_traced_message_bytes, settings.trace_headers);
     client::payload(headers, payload, most, only_headers)
 }
 
-/// Lines said at most once a second, and when they were.
+/// Rate-limited lines, and when each was last logged.
 static SAID: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
-/// Lines remembered for that.
+/// Maximum number of tracked lines.
 const SAID_MAX: usize = 1024;
 
-/// Whether `text` was not said within this second: for lines that a busy client would repeat without end.
+/// Whether `text` may be logged: at most once per second. For lines that a busy client would repeat endlessly.
 pub(crate) fn is_news(text: &str) -> bool {
     let now = Instant::now();
     let mut said = SAID.lock();
@@ -113,10 +113,10 @@ pub(crate) fn is_news(text: &str) -> bool {
     true
 }
 
-/// Logs as `settings` and `presentation` ask for from now on. Blocks while it connects to syslog.
+/// Applies new log settings. Blocks while connecting to syslog.
 ///
 /// # Errors
-/// When the destination cannot be opened; then nothing is changed.
+/// The destination cannot be opened; nothing is changed then.
 pub(crate) fn configure(settings: &Logging, presentation: &Presentation) -> Result<(), String> {
     let Some(lines) = INSTALLED.get() else {
         return Ok(());
@@ -134,7 +134,7 @@ pub(crate) fn configure(settings: &Logging, presentation: &Presentation) -> Resu
     Ok(())
 }
 
-/// Gives syslog a moment to take the last lines before the process ends.
+/// Waits briefly for queued lines to reach syslog before the process exits.
 pub(crate) fn flush() {
     if let Some(lines) = INSTALLED.get()
         && let Sink::Syslog(syslog) = &*lines.sink.lock()
@@ -143,10 +143,10 @@ pub(crate) fn flush() {
     }
 }
 
-/// Opens the log file again, which `logrotate` may have moved away, and logs that in it.
+/// Reopens the log file, which `logrotate` may have moved, and logs that.
 pub(crate) fn reopen() {
     let Some(lines) = INSTALLED.get() else { return };
-    // Whoever holds the lock must not log: the line would wait for it.
+    // Logging while holding the sink's lock would deadlock.
     let path = match &*lines.sink.lock() {
         Sink::File(file) => Some(file.path().to_owned()),
         Sink::Stderr | Sink::Syslog(_) => None,
@@ -163,7 +163,7 @@ pub(crate) fn reopen() {
     }
 }
 
-/// Writes lines.
+/// Formats log lines and writes them to the configured sink.
 #[derive(Debug)]
 pub(crate) struct Lines {
     pid: u32,
@@ -174,10 +174,10 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Lines as `settings` and `presentation` ask for.
+    /// Creates a logger for `settings` and `presentation`.
     ///
     /// # Errors
-    /// When the destination cannot be opened.
+    /// The destination cannot be opened.
     pub(crate) fn new(settings: &Logging, presentation: &Presentation) -> Result<Self, String> {
         let destination = Destination::of(settings, presentation)?;
         Ok(Self {
@@ -198,10 +198,10 @@ impl Lines {
         Zoned::new(Timestamp::now(), zone)
     }
 
-    /// Makes these the lines of the process.
+    /// Installs this as the process-wide logger.
     pub(crate) fn install(self) {
         TRACES.store(self.settings.load().trace, Ordering::Relaxed);
-        // A second server in one process shares the first one's lines.
+        // A second server in the same process shares the first one's logger.
         let _first = INSTALLED.set(self);
         let subscriber = tracing_subscriber::registry().with(Installed);
         let _first = tracing::subscriber::set_global_default(subscriber);
@@ -245,7 +245,7 @@ impl Lines {
             Sink::Syslog(syslog) if self.is_json.load(Ordering::Relaxed) => {
                 syslog.send(label, line.trim_end())
             }
-            // A record has the time, process and level already.
+            // A syslog record already has the time, process and level.
             Sink::Syslog(syslog) => syslog.send(label, text),
             Sink::Stderr => {
                 let _nobody_to_tell = io::stderr().lock().write_all(line.as_bytes());
@@ -264,7 +264,7 @@ impl Lines {
         }
     }
 
-    /// Sets the file aside and says so in the fresh one. Names are in local time, whatever the lines are in.
+    /// Rotates the file and logs that in the new one. Backup names always use local time.
     fn rotate(&self, file: &mut LogFile, rotation: Rotation) {
         for done in file.rotate(rotation, &Zoned::now()) {
             let line = match done {
@@ -311,7 +311,7 @@ fn label(metadata: &Metadata<'_>) -> &'static str {
     }
 }
 
-/// The installed lines, as `tracing` knows them.
+/// The `tracing` layer that forwards events to the installed logger.
 struct Installed;
 
 impl<S: Subscriber> Layer<S> for Installed {

@@ -1,4 +1,5 @@
-//! Sends log lines to a syslog daemon from a thread of its own, so that a stalled daemon costs lines and never holds up the server.
+//! Sends log lines to a syslog daemon from a dedicated thread, so that a stalled daemon loses lines but never blocks
+//! the server.
 
 use std::io::{self, Write as _};
 use std::net::ToSocketAddrs as _;
@@ -145,7 +146,8 @@ impl Writer {
         }
     }
 
-    /// Sends `record`, reconnecting as often as needed. Returns `false` if it failed and the log goes elsewhere by now.
+    /// Sends `record`, reconnecting as often as needed. Returns `false` if that failed and the log no longer uses this
+    /// connection.
     fn deliver(&mut self, record: &str) -> bool {
         loop {
             let was_connected = self.socket.is_some();
@@ -171,7 +173,7 @@ const fn is_remote(address: &SyslogAddress) -> bool {
     matches!(address, SyslogAddress::Udp(_) | SyslogAddress::Tcp(_))
 }
 
-/// Connects to the first socket that `address` may mean and that answers.
+/// Tries the sockets that `address` resolves to, and returns the first that connects.
 fn connect(address: &SyslogAddress) -> io::Result<Socket> {
     let network = |host: &str, kind: Type| -> io::Result<Vec<(SockAddr, Type)>> {
         Ok(host

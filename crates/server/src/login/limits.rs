@@ -1,4 +1,4 @@
-//! Limits and expiry of a login, for clients and leaf nodes alike. Closes no connection.
+//! Computes the limits and expiry of a login, for clients and leaf nodes. Callers enforce them.
 
 use std::time::Duration;
 
@@ -24,14 +24,14 @@ pub(crate) const fn expired(expiry: Expiry) -> ServerError {
     }
 }
 
-/// Largest message that the server's limit, the account and the token all allow, bytes.
+/// The lowest of the server's, the account's and the JWT's payload limits, bytes.
 pub(crate) fn max_payload(of_server: usize, account: &Account, token: Option<&Admission>) -> usize {
     let of_account = account.limits.lock().max_payload;
     let of_token = token.and_then(|token| usize::try_from(token.max_payload?).ok());
     of_account.into_iter().chain(of_token).fold(of_server, usize::min)
 }
 
-/// Most subscriptions of one connection. The lowest limit counts; for the server's, 0 is unlimited.
+/// The lowest of the server's, the account's and the JWT's subscription limits. A server limit of 0 is unlimited.
 pub(crate) fn max_subscriptions(of_server: u64, account: &Account, token: Option<&Admission>) -> Option<u64> {
     let of_server = Some(of_server).filter(|most| *most > 0);
     let of_account = account.limits.lock().max_subscriptions;

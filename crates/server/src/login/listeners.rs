@@ -17,7 +17,7 @@ use crate::live::Live;
 use crate::server::Server;
 use crate::tls::Endpoint;
 
-/// The user of all clients if only the system account has users. It stays the same at a reload, so that no client is
+/// The user of anonymous clients if only the system account has users. It survives a reload, so that no client is
 /// disconnected.
 static EVERYBODY: LazyLock<User> = LazyLock::new(|| {
     let token = |length| {
@@ -45,7 +45,7 @@ pub(crate) struct Listeners {
     leaf_proxies: Option<Proxies>,
 }
 
-/// The user or token of an `authorization` block without a list, and the listener's `no_auth_user`.
+/// A listener's single user or token from its `authorization` block, and its `no_auth_user`.
 struct Own<'a> {
     user: Option<&'a str>,
     password: Option<&'a str>,
@@ -113,8 +113,8 @@ impl Listeners {
     }
 }
 
-/// The connection types on which the certificate names the user: those of clients, and those of leaf nodes. MQTT and leaf
-/// nodes that come by WebSocket present their certificate to that listener, so its `verify_and_map` counts for them too.
+/// The connection types whose certificate is mapped to a user: for clients, and for leaf nodes. MQTT clients and leaf
+/// nodes over WebSocket present their certificate to that listener, so its `verify_and_map` applies to them too.
 fn mapped_connection_types(live: &Live) -> (Vec<&'static str>, Vec<&'static str>) {
     let maps = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.map);
     let websocket = live.tls.websocket.as_ref().map(|port| maps(&port.options.tls));
@@ -137,7 +137,7 @@ fn mapped_connection_types(live: &Live) -> (Vec<&'static str>, Vec<&'static str>
     )
 }
 
-/// Adds `user` under its key or name; one without an account belongs to the global one.
+/// Adds `user` under its nkey or name. A user without an account belongs to the global account.
 fn add(directory: &mut Directory, mut user: User) {
     if user.account.is_empty() {
         user.account = GLOBAL_ACCOUNT.into();
@@ -148,7 +148,7 @@ fn add(directory: &mut Directory, mut user: User) {
     };
 }
 
-/// The users of `options`, on a listener with the settings `own`.
+/// The users of `options`, combined with the settings of one `listener`.
 fn users(options: &Options, own: &Own<'_>, mapped: &[&'static str]) -> Users {
     let default = &options.authorization.default_permissions;
     let mut directory = Directory {
@@ -194,7 +194,7 @@ fn leaf_directory(options: &LeafNodes) -> Option<Directory> {
     directory.requires_auth().then_some(directory)
 }
 
-/// The trusted proxies, and those of the leaf nodes' own `users` that must come through one.
+/// The trusted proxies, and those of the leaf node `users` that must connect through one.
 fn leaf_proxies(live: &Live, users: &Users) -> Proxies {
     let options = &live.leafnodes;
     let mut proxies = Proxies::default();
@@ -221,9 +221,9 @@ pub(super) struct Port<'a> {
     pub(super) proxies: Cow<'a, Proxies>,
     /// Whether the server's operators and auth callout apply, as opposed to the listener's own users alone.
     pub(super) is_shared: bool,
-    /// TLS of a listener for clients.
+    /// TLS settings of a client listener.
     client_tls: Option<&'a Endpoint>,
-    /// TLS of a listener for servers.
+    /// TLS settings of a route, gateway or leaf node listener.
     server_tls: Option<Arc<Endpoint>>,
 }
 
@@ -266,7 +266,8 @@ impl<'a> Port<'a> {
         port
     }
 
-    /// A route or gateway listener. Where certificates decide, `user` is the name in them and there is no password.
+    /// Settings of a route or gateway listener. With certificate-based authentication, `user` is the name expected in
+    /// the certificate, and there is no password.
     fn of_servers<'u>(
         tls: Option<Arc<Endpoint>>,
         user: Option<&str>,
@@ -310,7 +311,6 @@ impl<'a> Port<'a> {
         }
     }
 
-    /// TLS of the listener, if it has any.
     pub(super) fn endpoint(&self) -> Option<&Endpoint> {
         self.server_tls.as_deref().or(self.client_tls)
     }

@@ -1,7 +1,15 @@
-//! The login of every kind of connection. `natterjack_auth::listener` decides; [`Login::run`] waits for whatever it asks
-//! for: a password hash, an account's JWT, an auth callout.
+//! Authentication of all kinds of connections.
 //!
-//! A connection is revalidated by running its login again (`revalidate.rs`).
+//! `natterjack_auth::listener` makes the decision without I/O. [`Login::run`] calls it in a loop, and performs the step
+//! that it returns:
+//!
+//! - `Check`: verifies a bcrypt password on a worker thread, and retries with the result.
+//! - an auth callout: sends the request, and retries with the approval.
+//! - a denial because the JWT's account is unknown: fetches that account once, and retries.
+//! - a grant or any other denial: ends the login.
+//!
+//! Each iteration reads the active configuration again, so a result is never based on a configuration that was replaced
+//! during a wait. A connection is revalidated by running its login again (`revalidate.rs`).
 
 pub(crate) mod limits;
 pub(crate) mod listeners;
@@ -33,10 +41,10 @@ pub(crate) struct Login {
     server: Arc<Server>,
     conn: Arc<Conn>,
     pub(crate) presented: Connect,
-    /// The nonce that it was asked to sign.
+    /// The nonce that the connection was asked to sign.
     nonce: String,
     pub(crate) evidence: Evidence,
-    /// Whether it is logged in with these credentials already.
+    /// Whether the connection is already logged in with these credentials.
     pub(crate) is_revalidation: bool,
 }
 
@@ -47,13 +55,13 @@ pub(crate) struct Admitted {
     pub(crate) account: Arc<Account>,
 }
 
-/// A failed login, and how its connection ends.
+/// A failed login, and how to close its connection.
 #[derive(Debug)]
 pub(crate) struct Denied {
-    /// The error for the other side, if it gets one.
+    /// The error to send to the other side, if any.
     pub(crate) error: Option<ServerError>,
     pub(crate) reason: CloseReason,
-    /// The account of the auth callout that is told, and the reason that it gets.
+    /// The auth callout account to notify, and the reason to report there.
     callout: Option<(String, String)>,
 }
 
@@ -77,12 +85,12 @@ impl Denied {
         )
     }
 
-    /// Whether the credentials were refused, as opposed to a login that has ended or timed out.
+    /// Whether the credentials were rejected, as opposed to a login that expired or timed out.
     pub(crate) const fn is_violation(&self) -> bool {
         matches!(self.error, Some(ServerError::AuthorizationViolation))
     }
 
-    /// Publishes the refusal in the account of the auth callout, if there is one.
+    /// Publishes an authentication error event in the auth callout's account, if there is one.
     pub(crate) fn notify_callout(&self, server: &Arc<Server>, conn: &Conn) {
         if let Some((account, reason)) = &self.callout {
             system::on_refused_by(server, conn, account, reason);
@@ -116,11 +124,11 @@ impl Login {
         }
     }
 
-    /// Decides about the connection. `deadline` limits the waits for a hash and an account; an auth callout has its own
-    /// timeout. Each step reads the configuration anew, so the result holds for the one in force when this returns.
+    /// Authenticates the connection. `deadline` limits the waits for a password hash and an account JWT; an auth
+    /// callout has its own timeout. The result is valid for the configuration that is active on return.
     ///
     /// # Errors
-    /// The connection is refused, and the cause logged.
+    /// The login is denied; the cause has been logged.
     pub(crate) async fn run(&mut self, deadline: Option<u64>) -> Result<Admitted, Denied> {
         let (mut fetched, mut is_first) = (None, !self.is_revalidation);
         loop {
@@ -209,7 +217,7 @@ impl Login {
         {
             identity.account = account;
         }
-        // Old clients may name an account in CONNECT; nats-server refuses that today.
+        // Old clients may name an account in CONNECT, which current nats-server versions reject.
         let names_account = !self.presented.account.is_empty() || self.presented.new_account;
         match self.server.accounts.configured(&identity.account) {
             Some(account) if !names_account => Ok(Admitted { grant, account }),
@@ -257,7 +265,8 @@ impl Login {
         connect
     }
 
-    /// Asks the auth callout, once: an answer that names a missing account is judged again when that has been fetched.
+    /// Sends one auth callout request. If the response names an unknown account, fetches that account and validates the
+    /// response again.
     async fn ask(&self, service: Service, token: Option<Arc<Admission>>) -> Result<Approval, Denied> {
         let refused = || Denied::violation(CloseReason::AuthenticationFailure);
         let inquiry =

@@ -1,7 +1,7 @@
 //! Revalidation of open connections after a reload, an account push or an expiry.
 //!
-//! [`all`] wakes every connection. A client's own task runs its [`Login`] again (`conn/refresh.rs`); a leaf node, route or
-//! gateway has a [`Watch`] for that, so that its task spends no time on it.
+//! [`all`] wakes every connection. A client's own task runs its [`Login`] again (`conn/reconfigure.rs`). A leaf node,
+//! route or gateway has a separate [`RevalidationTask`], so that its main task is not delayed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::server::Server;
 use crate::server_link::{Refused, ServerLink, say};
 use crate::tls::passes_pins;
 
-/// Longest wait for an expiry before the wall clock, which may be set meanwhile, is read again.
+/// Maximum wait for an expiry before the wall clock, which may be adjusted, is read again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Checks all connections against the configuration in force. Call it once the whole change is in place.
+/// Revalidates all connections against the active configuration. Call it after the whole change is applied.
 pub(crate) fn all(server: &Server) {
     for conn in server.connections() {
         conn.outbound.wake.notify_one();
@@ -31,7 +31,7 @@ pub(crate) fn all(server: &Server) {
     server.revalidations.send_replace(());
 }
 
-/// The task that revalidates a connection to another server. Dropping this ends it.
+/// The task that revalidates a connection to another server. Dropping this aborts the task.
 #[derive(Debug)]
 pub(crate) struct Watch(AbortHandle);
 
@@ -42,8 +42,8 @@ impl Drop for Watch {
 }
 
 impl Watch {
-    /// Closes an accepted connection once its `login` fails, expires, or gives another identity than `identity`. A leaf node
-    /// learns its account and permissions only in the handshake, so it has to reconnect for new ones.
+    /// Closes an accepted connection once its `login` fails, expires, or no longer yields the account and permissions
+    /// of `identity`. A leaf node learns those only in the handshake, so it has to reconnect for new ones.
     pub(crate) fn accepted(mut login: Login, identity: Identity) -> Self {
         login.is_revalidation = true;
         let task = tokio::spawn(async move {
@@ -54,7 +54,8 @@ impl Watch {
         Self(task.abort_handle())
     }
 
-    /// Closes a connection that this server dialled once `pinned`, the present `pinned_certs`, leave its certificate out.
+    /// Closes an outbound connection once its certificate is no longer in the current `pinned_certs`, which `pinned`
+    /// returns.
     pub(crate) fn dialled(
         server: &Server,
         conn: &Arc<Conn>,
@@ -79,7 +80,7 @@ impl Watch {
 
 async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
     let mut changes = login.server.revalidations.subscribe();
-    // The first round covers a change during the handshake.
+    // The first iteration catches a change made during the handshake.
     loop {
         let grant = match login.run(None).await {
             Ok(admitted) => admitted.grant,
@@ -99,7 +100,7 @@ async fn until_denied(login: &mut Login, identity: &Identity) -> Denied {
                     return Denied::new(Some(expired(expiry)), CloseReason::AuthenticationExpired);
                 }
             };
-            // The login holds the server, and so the sender.
+            // `changed` cannot fail: the login holds the server, which owns the sender.
             if timeout(left, changes.changed()).await.is_ok() {
                 break;
             }
@@ -116,16 +117,16 @@ fn close(conn: &Conn, denied: &Denied) {
     conn.close(denied.reason);
 }
 
-/// Logs that the certificate of `conn` has been taken out of `pinned_certs`.
+/// Logs that the certificate of `conn` was removed from `pinned_certs`, and returns the denial.
 pub(super) fn unpinned(conn: &Conn) -> Denied {
     tracing::info!("{} - Certificate is no longer pinned, closing", conn.label());
     Denied::new(None, CloseReason::TlsHandshakeFailure)
 }
 
-/// Logs in the route or gateway that has sent `connect` on `link`, and watches it from then on.
+/// Authenticates the route or gateway that sent `connect` on `link`, and starts its revalidation task.
 ///
 /// # Errors
-/// It is refused.
+/// The login is denied.
 pub(crate) async fn admit_server(
     server: &Arc<Server>,
     link: &mut ServerLink,

@@ -1,4 +1,5 @@
-//! Answers about certificates of others, remembered in memory and in the file that nats-server writes. Decides nothing about them.
+//! The cache of OCSP responses for peer certificates, in memory and in nats-server's file format. Does not validate
+//! responses.
 
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -16,27 +17,27 @@ use super::ANSWER_BYTES_MAX;
 use super::message::{Answer, Status};
 use crate::clock;
 
-/// Answers that are remembered. Only certificates of known authorities get one.
+/// Maximum number of cached responses. Only certificates from trusted CAs get an entry.
 const ANSWERS_MAX: usize = 16 * 1024;
 const FILE: &str = "cache.json";
 
-/// The name of a certificate in the cache.
+/// The cache key of a certificate.
 pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     BASE64.encode(&Sha256::digest(certificate))
 }
 
-/// An answer in the cache.
+/// A cached response.
 #[derive(Debug, Clone)]
 struct Entry {
     subject: String,
     cached_at: GoTime,
     expires: Option<String>,
     status: Status,
-    /// As the responder sent it.
+    /// The response as the responder sent it.
     response: Vec<u8>,
 }
 
-/// An answer in the file.
+/// A response in the cache file.
 #[derive(Serialize, Deserialize)]
 struct Written {
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -49,7 +50,7 @@ struct Written {
     resp: String,
 }
 
-/// Answers so far, by fingerprint.
+/// Cached responses by certificate fingerprint.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     options: Options,
@@ -85,7 +86,7 @@ fn status(name: &str) -> Status {
 }
 
 impl Cache {
-    /// Takes these options; reads the file if it is another than before.
+    /// Applies `options`. Loads the cache file on the first call, and whenever the options change.
     pub(super) fn configure(&mut self, options: &Options) {
         if self.options == *options && self.is_loaded {
             return;
@@ -121,7 +122,7 @@ impl Cache {
         Path::new(&self.options.folder).join(FILE)
     }
 
-    /// The answer about the certificate with this fingerprint.
+    /// Returns the cached response for the certificate with this fingerprint.
     pub(super) fn get(&mut self, fingerprint: &str) -> Option<Vec<u8>> {
         let found = self.entries.get(fingerprint).map(|entry| entry.response.clone());
         match &found {
@@ -131,7 +132,7 @@ impl Cache {
         found
     }
 
-    /// Forgets an answer that was of no use any more, unless it is a revocation to keep.
+    /// Removes a stale response, unless it is a revocation that `preserve_revoked` keeps.
     pub(super) fn drop_stale(&mut self, fingerprint: &str) {
         self.hits = self.hits.saturating_sub(1);
         self.misses += 1;
@@ -142,7 +143,7 @@ impl Cache {
         }
     }
 
-    /// Remembers an answer.
+    /// Caches a response, unless the cache is off or full.
     pub(super) fn put(&mut self, fingerprint: String, subject: String, response: Vec<u8>, answer: Answer) {
         if !self.options.is_on || self.entries.len() >= ANSWERS_MAX {
             return;
@@ -159,7 +160,7 @@ impl Cache {
         self.is_changed = true;
     }
 
-    /// The file's path and new content, if it is not up to date.
+    /// Returns the file's path and new content if the cache has changed, and clears the dirty flag.
     pub(super) fn unsaved(&mut self) -> Option<(PathBuf, String)> {
         if !self.options.is_on || !std::mem::take(&mut self.is_changed) {
             return None;
@@ -169,7 +170,7 @@ impl Cache {
                 subject: entry.subject.clone(),
                 cached_at: entry.cached_at.to_string(),
                 resp_status: entry.status.name().to_owned(),
-                // Go's word for no time.
+                // Go's zero time.
                 resp_expires: entry
                     .expires
                     .clone()
@@ -182,12 +183,11 @@ impl Cache {
         Some((self.path(), serde_json::to_string_pretty(&written).ok()?))
     }
 
-    /// Its options.
     pub(super) const fn options(&self) -> &Options {
         &self.options
     }
 
-    /// As `/varz` shows it: without zeros.
+    /// Statistics for `/varz`; zero counts are omitted.
     pub(super) fn page(&self) -> Value {
         let count = |status| {
             self.entries
@@ -222,7 +222,7 @@ fn read(written: Written) -> Option<Entry> {
     })
 }
 
-/// Writes a file whole or not at all.
+/// Writes a file atomically.
 pub(super) fn write(path: &Path, content: &[u8]) -> std::io::Result<()> {
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)?;

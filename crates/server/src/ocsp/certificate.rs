@@ -1,25 +1,23 @@
-//! Facts in certificates that matter for their status: the issuer, the responders, and whether servers must show it.
+//! The parts of a certificate that OCSP needs: its issuer, its responder URLs, and the Must-Staple extension.
 
 use natterjack_config::HttpUrl;
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Responders of one certificate that are asked at most.
+/// Maximum number of responders tried per certificate.
 const RESPONDERS_MAX: usize = 4;
-/// Marks responders in a certificate.
+/// The access method of OCSP responders in the Authority Information Access extension.
 const RESPONDER: &str = "1.3.6.1.5.5.7.48.1";
-/// Marks features of TLS that a server with this certificate must offer.
+/// The TLS Feature extension, which lists the features that a server must offer.
 const FEATURES: &str = "1.3.6.1.5.5.7.1.24";
-/// The extension that shows a certificate's status, as an ASN.1 number.
+/// The `status_request` feature as a DER integer.
 const STATUS_REQUEST: [u8; 3] = [2, 1, 5];
 
 /// A certificate and that of its issuer.
 #[derive(Debug, Clone)]
 pub(crate) struct Link {
-    /// The certificate.
     pub(crate) own: CertificateDer<'static>,
-    /// Its issuer's.
     pub(crate) issuer: CertificateDer<'static>,
 }
 
@@ -42,12 +40,12 @@ pub(super) fn responders(certificate: &X509Certificate<'_>) -> Vec<HttpUrl> {
     urls.take(RESPONDERS_MAX).collect()
 }
 
-/// Whether a server with `certificate` must show its status.
+/// Whether `certificate` has the Must-Staple extension.
 pub(super) fn must_staple(certificate: &X509Certificate<'_>) -> bool {
     let mut extensions = certificate.extensions().iter();
     let features = extensions.find(|extension| extension.oid.to_id_string() == FEATURES);
     features.is_some_and(|features| {
-        // A list of numbers.
+        // A DER sequence of integers.
         let numbers = features.value.get(2..).unwrap_or_default();
         numbers
             .chunks(STATUS_REQUEST.len())
@@ -55,7 +53,7 @@ pub(super) fn must_staple(certificate: &X509Certificate<'_>) -> bool {
     })
 }
 
-/// Whether the key of `signer` has signed `signed`, a certificate or basic response, with an algorithm of TLS.
+/// Whether `signer` has signed `signed`, a certificate or basic response, with an algorithm that rustls supports.
 pub(super) fn has_signed(signer: &X509Certificate<'_>, signed: &[u8]) -> bool {
     let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
     natterjack_tls::verify_signed(signed, signer.as_raw(), &algorithms).is_ok()

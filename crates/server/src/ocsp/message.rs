@@ -1,4 +1,4 @@
-//! OCSP messages (RFC 6960): a question about one certificate, and the signed answer of a responder. Reads no clock and asks nobody.
+//! Encodes OCSP requests, and parses and verifies responses (RFC 6960). Does no I/O and reads no clock.
 
 use sha1::Sha1;
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
@@ -13,9 +13,9 @@ const OCTETS: u32 = 4;
 const OBJECT: u32 = 6;
 const ENUMERATED: u32 = 10;
 const SEQUENCE: u32 = 16;
-/// SHA-1 as an algorithm. Responders know certificates by it; nothing relies on it being hard to break.
+/// The algorithm identifier of SHA-1. It only identifies certificates to responders; security does not depend on it.
 const SHA1: &[u8] = &[0x30, 0x09, 0x06, 0x05, 0x2b, 0x0e, 0x03, 0x02, 0x1a, 0x05, 0x00];
-/// The one kind of answer that is defined.
+/// The OID of the basic response, the only defined response type.
 const BASIC: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x30, 0x01, 0x01];
 pub(super) const SIGNER_EXPIRED: &str = "ocsp: the responder's certificate has expired";
 const MALFORMED: &str = "ocsp: malformed response";
@@ -23,16 +23,16 @@ const MALFORMED: &str = "ocsp: malformed response";
 /// The status of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// Its issuer vouches for it.
+    /// Not revoked.
     Good,
-    /// Its issuer has revoked it.
+    /// Revoked by its issuer.
     Revoked,
-    /// The responder does not know it.
+    /// Unknown to the responder.
     Unknown,
 }
 
 impl Status {
-    /// Its name in the log and in files.
+    /// The name in log lines and in the cache file.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Good => "good",
@@ -42,21 +42,21 @@ impl Status {
     }
 }
 
-/// An answer with a valid signature.
+/// A response with a valid signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// The certificate's status.
     pub(crate) status: Status,
-    /// When it began to count, seconds since 1970.
+    /// `thisUpdate`, seconds since 1970.
     pub(crate) since_s: i64,
-    /// Time of the next answer, if the responder names one.
+    /// `nextUpdate`, if the responder sets it.
     pub(crate) next_s: Option<i64>,
-    /// When the certificate of the delegate that signed it expires, if a delegate did.
+    /// When the certificate of the delegated signer expires, if there is one.
     pub(crate) signer_expires_s: Option<i64>,
 }
 
 impl Answer {
-    /// Whether it counts at the second `now_s` with clocks that are up to `skew_s` apart; without an end of its own, for `ttl_s`.
+    /// Whether the response is valid at `now_s`, allowing a clock skew of `skew_s`. Without `nextUpdate`, it is valid
+    /// for `ttl_s`.
     pub(crate) fn is_current(&self, now_s: i64, skew_s: i64, ttl_s: i64) -> bool {
         let end_s = self.next_s.unwrap_or_else(|| self.since_s.saturating_add(ttl_s));
         self.since_s <= now_s.saturating_add(skew_s)
@@ -64,18 +64,19 @@ impl Answer {
             && !self.is_signer_expired(now_s)
     }
 
-    /// Whether its signer's certificate has expired. The signer chooses the answer's own times, so they prove nothing.
+    /// Whether the signer's certificate has expired. The response's own times prove nothing, since the signer chooses
+    /// them.
     pub(crate) fn is_signer_expired(&self, now_s: i64) -> bool {
         self.signer_expires_s.is_some_and(|end_s| end_s < now_s)
     }
 }
 
-/// A value of ASN.1.
+/// A DER value.
 struct Value<'a> {
     class: Class,
     tag: u32,
     content: &'a [u8],
-    /// With its tag and length.
+    /// The content with its tag and length.
     whole: &'a [u8],
 }
 
@@ -99,7 +100,7 @@ fn take<'a>(rest: &mut &'a [u8], class: Class, tag: u32) -> Option<&'a [u8]> {
         .map(|value| value.content)
 }
 
-/// `content` behind its tag and length.
+/// Prefixes `content` with its tag and length.
 fn wrap(tag: u32, content: &[u8]) -> Vec<u8> {
     let tag = u8::try_from(tag).unwrap_or(0);
     let length = content.len().to_be_bytes();
@@ -131,7 +132,8 @@ fn hash(oid: &[u8], bytes: &[u8]) -> Option<Vec<u8>> {
     })
 }
 
-/// The content of the `CertID` that names `certificate` by its issuer and number, hashed with the encoded `algorithm`.
+/// The content of the `CertID` that identifies `certificate` by issuer and serial number, hashed with the encoded
+/// `algorithm`.
 fn identity(
     algorithm: &[u8],
     certificate: &X509Certificate<'_>,
@@ -143,17 +145,17 @@ fn identity(
     Some([algorithm, &name, &key, &wrap(INTEGER, certificate.raw_serial())].concat())
 }
 
-/// The question about `certificate`, which `issuer` has issued.
+/// Encodes the request for `certificate`, which `issuer` has issued.
 pub(crate) fn request(certificate: &X509Certificate<'_>, issuer: &X509Certificate<'_>) -> Vec<u8> {
     let mut request = identity(SHA1, certificate, issuer).unwrap_or_default();
-    // The identity, a request, the list of requests, the unsigned part, and the whole.
+    // `CertID`, `Request`, `requestList`, `TBSRequest` and `OCSPRequest`.
     for _ in 0..5 {
         request = wrap(SEQUENCE, &request);
     }
     request
 }
 
-/// The certificate that came along with an answer, if its issuer has made it for signing answers.
+/// The certificate embedded in a response, if `issuer` has issued it for OCSP signing.
 fn delegate<'a>(mut certificates: &'a [u8], issuer: &X509Certificate<'_>) -> Option<X509Certificate<'a>> {
     let mut list = take(&mut certificates, Class::Universal, SEQUENCE)?;
     let (_, delegate) = X509Certificate::from_der(next(&mut list)?.whole).ok()?;
@@ -167,14 +169,14 @@ fn time(rest: &mut &[u8]) -> Option<i64> {
     Some(time.timestamp())
 }
 
-/// Reads one entry of an answer, if it is about `certificate`.
+/// Parses a `SingleResponse`, if it is for `certificate`.
 fn single(
     mut entry: &[u8],
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
 ) -> Option<Answer> {
     let found = take(&mut entry, Class::Universal, SEQUENCE)?;
-    // The responder may choose another hash than the request's.
+    // The responder may use a different hash algorithm than the request.
     let algorithm = next(&mut &*found)?.whole;
     if found != identity(algorithm, certificate, issuer)? {
         return None;
@@ -202,14 +204,14 @@ fn sequence<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], &'static str> {
     take(rest, Class::Universal, SEQUENCE).ok_or(MALFORMED)
 }
 
-/// The part of a response that is signed by some key, with that signature.
+/// A `BasicOCSPResponse`, whose signature is not verified yet.
 struct Signed<'a> {
-    /// The basic response, which holds all other fields.
+    /// The whole basic response, which contains the other fields.
     encoded: &'a [u8],
     data: Value<'a>,
     algorithm: AlgorithmIdentifier<'a>,
     signature: BitString<'a>,
-    /// Certificates that came along.
+    /// Embedded certificates.
     certificates: Option<&'a [u8]>,
 }
 
@@ -245,10 +247,10 @@ fn signed(mut response: &[u8]) -> Result<Signed<'_>, &'static str> {
     })
 }
 
-/// Reads the answer about `certificate` in `response`, and checks that `issuer` has signed it.
+/// Parses the status of `certificate` from `response`, and verifies that `issuer` or its delegate signed it.
 ///
 /// # Errors
-/// Why there is none, in the words of nats-server's log.
+/// The response is invalid; the text matches nats-server's log.
 pub(crate) fn answer(
     response: &[u8],
     certificate: &X509Certificate<'_>,
@@ -299,7 +301,7 @@ pub(crate) fn answer(
 mod tests {
     use super::*;
 
-    /// Certificates and answers that OpenSSL has made.
+    /// Certificates and responses generated with OpenSSL.
     macro_rules! sample {
         ($name:literal) => {
             include_bytes!(concat!("samples/", $name, ".der"))
@@ -344,7 +346,7 @@ mod tests {
     fn an_answer_ends_with_the_certificate_of_its_delegate() {
         let (issuer, client) = (read(sample!("ca")), read(sample!("client")));
         assert_eq!(answer(GOOD, &client, &issuer).unwrap().signer_expires_s, None);
-        // The delegate dates its answer within its own validity, and lets it last for ever.
+        // The delegate backdates its response into its own validity period, and makes it valid forever.
         let backdated = Answer {
             next_s: Some(i64::MAX),
             ..answer(sample!("delegated"), &client, &issuer).unwrap()
@@ -360,7 +362,7 @@ mod tests {
         let revoked = read(sample!("revoked-client"));
         let other = answer(GOOD, &revoked, &issuer);
         assert_eq!(other, Err("ocsp: no response matching the supplied certificate"));
-        // Signed by a certificate that was not made for it.
+        // Signed by a certificate that is not authorized for OCSP signing.
         let foreign = answer(sample!("foreign"), &client, &issuer);
         assert_eq!(foreign, Err("ocsp: bad OCSP signature"));
         let refused = answer(&[0x30, 3, 0x0a, 1, 6], &client, &issuer);
@@ -381,7 +383,8 @@ mod tests {
             for bit in [0, 7] {
                 let mut changed = GOOD.to_vec();
                 changed[at] ^= 1 << bit;
-                // Certificates that came along are not signed; nobody may read more out of the rest.
+                // The signature does not cover embedded certificates, so a change there may be accepted, but must not
+                // alter the result.
                 if let Ok(read) = answer(&changed, &client, &issuer) {
                     assert_eq!(Ok(read), answer(GOOD, &client, &issuer), "{at}");
                 }

@@ -1,5 +1,5 @@
-//! OCSP: whether certificates are revoked. `staple.rs` shows the status of the server's own certificates, `peer.rs` checks
-//! those of others, and this file asks responders.
+//! OCSP certificate revocation checks. `staple.rs` staples the status of the server's own certificates, `peer.rs`
+//! checks the certificates of the other side, and this file queries responders.
 
 mod cache;
 mod certificate;
@@ -19,10 +19,10 @@ use self::message::Answer;
 use crate::{clock, http};
 
 const REQUEST: &str = "application/ocsp-request";
-/// A longer answer is refused, bytes.
+/// Longer responses are rejected.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
-/// `question` as the end of a path.
+/// Encodes `request` as the path suffix of a GET request.
 fn in_path(question: &[u8]) -> String {
     let mut path = String::new();
     for letter in BASE64.encode(question).chars() {
@@ -34,10 +34,10 @@ fn in_path(question: &[u8]) -> String {
     path
 }
 
-/// Gives the answer of the first responder in `urls` that has one, with the bytes it came in.
+/// Queries the responders in `urls` in order, and returns the first response, both raw and parsed.
 ///
 /// # Errors
-/// Why there is none: `Unreachable` if nobody answered.
+/// No responder was reachable, or the response is invalid.
 async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>, Answer), NoAnswer> {
     let unreadable = || NoAnswer::Useless("x509: malformed certificate".into());
     let own = certificate::read(&link.own).ok_or_else(unreadable)?;
@@ -54,7 +54,7 @@ async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>
             }
             Ok((response, answer))
         };
-        // GET comes first, as on nats-server, but some responders take only POST.
+        // Try GET first, like nats-server, but some responders accept only POST.
         let answer = async {
             let first = http::get(url, None, &in_path(&question), ANSWER_BYTES_MAX)
                 .await
@@ -74,17 +74,16 @@ async fn ask(urls: &[HttpUrl], link: &Link, within: Duration) -> Result<(Vec<u8>
     Err(NoAnswer::Unreachable(last))
 }
 
-/// Reason why there is no answer about a certificate.
+/// Why no OCSP response was obtained.
 #[derive(Debug)]
 enum NoAnswer {
-    /// No responder has one.
+    /// No responder answered.
     Unreachable(String),
-    /// The answer is not valid.
+    /// The response is invalid.
     Useless(String),
 }
 
 impl NoAnswer {
-    /// The reason.
     fn text(&self) -> &str {
         match self {
             Self::Unreachable(text) | Self::Useless(text) => text,

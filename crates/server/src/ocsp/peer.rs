@@ -1,4 +1,5 @@
-//! The status of other sides' certificates, where `ocsp_peer` asks for it. Texts and events are those of nats-server.
+//! OCSP verification of the other side's certificates, as configured by `ocsp_peer`. Texts and events match
+//! nats-server's.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,17 +23,17 @@ use crate::server::Server;
 use crate::tls::{Certificates, Endpoint, Loaded, subject_text};
 use crate::{clock, system};
 
-/// Responders that are asked at a time.
+/// Maximum number of concurrent requests to responders.
 const AT_A_TIME: usize = 64;
 
-/// Answers about certificates, for all connections of a server.
+/// Server-wide OCSP state.
 #[derive(Debug)]
 pub(crate) struct Answers {
     cache: Mutex<Cache>,
     room: Semaphore,
-    /// Whether a task saves them.
+    /// Whether the task that saves the cache is running.
     is_saved: AtomicBool,
-    /// Tasks that keep the status of the server's own certificates up to date.
+    /// Tasks that refresh the staples of the server's own certificates.
     watches: Mutex<Vec<(Weak<Certificates>, AbortHandle)>>,
 }
 
@@ -48,13 +49,13 @@ impl Default for Answers {
 }
 
 impl Answers {
-    /// As `/varz` shows them; `None` while the cache is off.
+    /// Cache statistics for `/varz`; `None` while the cache is off.
     pub(crate) fn page(&self) -> Option<Value> {
         let cache = self.cache.lock();
         cache.options().is_on.then(|| cache.page())
     }
 
-    /// Remembers the task that keeps the status of `certificates` up to date, and ends those whose certificates are gone.
+    /// Registers the task that refreshes the staple of `certificates`, and aborts the tasks of dropped certificates.
     pub(super) fn add_watch(&self, certificates: Weak<Certificates>, task: AbortHandle) {
         let mut watches = self.watches.lock();
         watches.retain(|(certificates, task)| {
@@ -67,9 +68,9 @@ impl Answers {
         watches.push((certificates, task));
     }
 
-    /// Writes the file, if it is not up to date.
+    /// Writes the cache file if the cache has changed.
     pub(crate) fn save(&self) {
-        // Only answers for `ocsp_peer` are saved.
+        // Only responses for `ocsp_peer` are saved.
         if !self.is_saved.load(Ordering::Relaxed) {
             return;
         }
@@ -84,7 +85,7 @@ impl Answers {
     }
 }
 
-/// Writes the file from time to time, until the server is gone.
+/// Saves the cache periodically, until the server is dropped.
 async fn keep_saved(server: Weak<Server>) {
     while let Some(here) = server.upgrade() {
         let pause = Duration::from_nanos(here.ocsp.cache.lock().options().save_interval_ns);
@@ -95,10 +96,10 @@ async fn keep_saved(server: Weak<Server>) {
     }
 }
 
-/// The end of a check. In a box, since asking a responder may take another connection with TLS.
+/// The future of a check. Boxed because it is recursive: querying a responder may need another TLS connection.
 pub(crate) type Checked<'a> = Pin<Box<dyn Future<Output = Result<(), &'static str>> + Send + 'a>>;
 
-/// Checks the certificates of one kind of connections.
+/// Checks the revocation status of certificates for one kind of connection.
 #[derive(Debug)]
 pub(crate) struct Guard {
     server: Weak<Server>,
@@ -106,13 +107,13 @@ pub(crate) struct Guard {
     options: PeerCheck,
     /// Responder URLs that replace those in a certificate.
     urls: Vec<HttpUrl>,
-    /// Whether it is for servers that show their status to each other: none comes in without one.
+    /// Whether this is for routes or gateways with stapling, where every server must have a status.
     is_mutual: bool,
     /// Whether intermediates are checked too, as `ocsp_peer` asks for.
     checks_issuers: bool,
 }
 
-/// Lets `endpoint` ask for the status of certificates, if it is to.
+/// Enables OCSP peer verification on `endpoint`, if its configuration requires that.
 pub(crate) fn protect(server: &Arc<Server>, kind: &'static str, endpoint: &Endpoint) {
     guard(server, kind, endpoint, &server.live.load().tls.encryption);
 }
@@ -144,19 +145,19 @@ fn guard(server: &Arc<Server>, kind: &'static str, endpoint: &Endpoint, encrypti
     });
 }
 
-/// Whether connections of this kind are those between servers of a cluster or of several.
+/// Whether `kind` is a route or a gateway.
 pub(super) fn is_for_servers(kind: &str) -> bool {
     ["Router", "Gateway"].contains(&kind)
 }
 
-/// The same for all that `tls` holds.
+/// Calls [`install_verifier_with`] for every endpoint in `tls`.
 pub(crate) fn protect_all(server: &Arc<Server>, tls: &Loaded) {
     for (kind, endpoint) in tls.endpoints() {
         guard(server, kind, endpoint, &tls.clients.encryption);
     }
 }
 
-/// Remembers answers beyond the life of the server from now on.
+/// Loads the response cache, and starts the task that saves it.
 fn turn_cache_on(server: &Arc<Server>, options: &Options) {
     server.ocsp.cache.lock().configure(options);
     if !server.ocsp.is_saved.swap(true, Ordering::Relaxed) {
@@ -170,7 +171,7 @@ fn seconds(ns: u64) -> i64 {
     i64::try_from(ns.div_ceil(1_000_000_000)).unwrap_or(i64::MAX)
 }
 
-/// A certificate as events show it.
+/// A certificate as JSON, for events.
 fn shown(der: &CertificateDer<'_>) -> Value {
     let certificate = certificate::read(der);
     let names = certificate.map(|known| (subject_text(known.subject()), subject_text(known.issuer())));
@@ -184,10 +185,10 @@ fn shown(der: &CertificateDer<'_>) -> Value {
 }
 
 impl Guard {
-    /// Checks the other side's verified `chain`, which ends with a trusted certificate. An empty one is refused.
+    /// Checks the other side's verified `chain`, which ends with a trusted certificate. An empty chain is rejected.
     ///
     /// # Errors
-    /// That the other side does not count any more.
+    /// A certificate is revoked, or has no acceptable status.
     pub(crate) fn check<'a>(&'a self, chain: &'a [CertificateDer<'static>], is_server: bool) -> Checked<'a> {
         Box::pin(self.check_all(chain, is_server))
     }
@@ -269,7 +270,7 @@ impl Guard {
         answer.is_current(clock::unix_s(), skew_s, ttl_s)
     }
 
-    /// The answer about `link`, from the cache or a responder. `None` where the check may go without one.
+    /// Returns the response for `link`, from the cache or a responder. `None` if the check may pass without one.
     async fn answer(
         &self,
         server: &Server,
@@ -318,7 +319,7 @@ impl Guard {
         Ok(Some(answer))
     }
 
-    /// Decides about a certificate without an answer of any responder.
+    /// Decides whether to accept a certificate when no responder is reachable.
     fn go_on_without(&self, was_revoked: bool, subject: &str) -> Result<Option<Answer>, String> {
         const SET: &str = "but AllowWhenCAUnreachable set;";
         if self.options.allow_when_unreachable {

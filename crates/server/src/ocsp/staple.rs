@@ -1,4 +1,5 @@
-//! The status of the server's own certificates, which clients are shown in each handshake. Keeps it up to date, and on disk.
+//! OCSP stapling: fetches the status of the server's own certificates, caches it on disk, and refreshes it
+//! periodically.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -18,16 +19,16 @@ use crate::server::Server;
 use crate::tls::{Certificates, Endpoint, Loaded};
 use crate::{clock, signal};
 
-/// How long a responder may take.
+/// Timeout for a responder.
 const WITHIN: Duration = Duration::from_secs(10);
-/// Pause before the next question when the last answer has expired.
+/// Delay before the next request when the last response has expired.
 const PAUSE_LATE_S: i64 = 120;
-/// Pause before the next question when the last answer does not name a time for it.
+/// Delay before the next request when the last response has no `nextUpdate`.
 const PAUSE_S: i64 = 24 * 3600;
-/// Folder of answers in that of the store.
+/// Subdirectory of the store directory that holds cached responses.
 const FOLDER: &str = "ocsp";
 
-/// A certificate of the server with the status that is shown.
+/// Maintains the staple of one server certificate.
 #[derive(Debug)]
 pub(crate) struct Watch {
     kind: &'static str,
@@ -35,15 +36,16 @@ pub(crate) struct Watch {
     file: String,
     link: Link,
     urls: Vec<HttpUrl>,
-    /// File with its status.
+    /// The file that caches the response.
     kept: Option<PathBuf>,
-    /// Whether the server ends when it is revoked.
+    /// Whether the server shuts down unless the status is good.
     is_strict: bool,
     certificates: Weak<Certificates>,
     answer: Answer,
 }
 
-/// Whether the status of the endpoint's first certificate is shown, and whether the server ends when that is revoked.
+/// Returns `None` if the endpoint's first certificate is not stapled; otherwise whether a bad status shuts the server
+/// down.
 fn terms(stapling: &Stapling, endpoint: &Endpoint, file: &str) -> Option<bool> {
     let own = endpoint.material().certificates.first()?;
     let must = certificate::must_staple(&certificate::read(&own)?);
@@ -60,7 +62,7 @@ fn terms(stapling: &Stapling, endpoint: &Endpoint, file: &str) -> Option<bool> {
 }
 
 impl Watch {
-    /// Asks for the status, and shows it from now on. `None` where it is not to be shown.
+    /// Loads or fetches the status, and staples it. Returns `None` if stapling does not apply.
     pub(crate) async fn new(
         stapling: &Stapling,
         options: &Options,
@@ -129,7 +131,7 @@ impl Watch {
         Ok(Some(watch))
     }
 
-    /// The status on disk, if it still counts.
+    /// The response cached on disk, if it is still valid.
     fn kept(&self) -> Option<(Vec<u8>, Answer)> {
         let response = std::fs::read(self.kept.as_ref()?).ok()?;
         let (own, issuer) = (
@@ -142,7 +144,7 @@ impl Watch {
             .then_some((response, answer))
     }
 
-    /// Asks for the status, and shows it from now on.
+    /// Fetches the status, caches it and staples it.
     async fn update(&self) -> Result<Answer, String> {
         let asked = ask(&self.urls, &self.link, WITHIN).await;
         let (response, answer) = asked.map_err(|why| why.text().to_owned())?;
@@ -169,7 +171,7 @@ impl Watch {
         }
     }
 
-    /// Time until the next question, seconds.
+    /// Time until the next refresh, seconds.
     fn pause_s(&self) -> i64 {
         match self
             .answer
@@ -182,7 +184,7 @@ impl Watch {
         }
     }
 
-    /// Logs the status; `found` says where it is from.
+    /// Logs the status after `prefix`, which says where it came from.
     fn report(&self, found: &str) {
         let (file, status) = (&self.file, self.answer.status.name());
         if self.answer.status != Status::Good {
@@ -194,7 +196,7 @@ impl Watch {
         tracing::info!("{found} '{file}': good, next update {next}, checking again in {pause}");
     }
 
-    /// Keeps the status up to date until the server has to end.
+    /// Refreshes the staple until the certificate is replaced, or a bad status shuts the server down.
     async fn run(mut self) {
         let kind = self.kind;
         self.report(&format!("Found OCSP status for {kind} certificate at"));
@@ -227,10 +229,10 @@ impl Watch {
     }
 }
 
-/// Asks for the status of all certificates that show one. [`watch`] keeps it up to date.
+/// Fetches and staples the status of all certificates that need it. [`spawn_refresh_tasks`] keeps the staples current.
 ///
 /// # Errors
-/// One is revoked, or nobody says anything: the server must not use it.
+/// A certificate is revoked or has no status, so the server must not use it.
 pub(crate) async fn enable(options: &Options, tls: &Loaded) -> Result<Vec<Watch>, String> {
     let mut watches = Vec::new();
     for (kind, endpoint) in tls.endpoints() {
@@ -246,7 +248,7 @@ pub(crate) async fn enable(options: &Options, tls: &Loaded) -> Result<Vec<Watch>
     Ok(watches)
 }
 
-/// Keeps the status of these certificates up to date from now on.
+/// Spawns a refresh task for each stapler.
 pub(crate) fn watch(server: &Server, watches: Vec<Watch>) {
     for watch in watches {
         tracing::info!("OCSP Stapling enabled for {} connections", watch.kind);

@@ -14,7 +14,7 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 use crate::server::Server;
 
-/// Prefix of the reply subjects for that.
+/// Prefix of the reply subjects for JWT requests to other servers.
 const INBOX: &str = "_INBOX.CLAIMS.";
 
 /// Reply subject of `server`.
@@ -22,7 +22,7 @@ pub(super) fn inbox(server: &Server) -> String {
     format!("{INBOX}{}", server.id)
 }
 
-/// Whether `reply` is `server`'s own, so that another server must answer.
+/// Whether `reply` is `server`'s own inbox, so that another server must respond.
 pub(super) fn is_own(server: &Server, reply: &[u8]) -> bool {
     let rest = reply
         .strip_prefix(INBOX.as_bytes())
@@ -30,7 +30,7 @@ pub(super) fn is_own(server: &Server, reply: &[u8]) -> bool {
     rest.is_some_and(|rest| matches!(rest, [] | [b'.', ..]))
 }
 
-/// Asks the other servers at the interval of `folder`.
+/// Requests the other servers' JWTs at the sync interval of `folder`.
 pub(crate) async fn catch_up(server: Arc<Server>, folder: Folder) {
     let Some(account) = server.accounts.get(server.system_account()) else {
         return;
@@ -62,7 +62,7 @@ impl Service for Answers {
     fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
         let line = String::from_utf8_lossy(message.payload()).into_owned();
         let (server, folder) = (Arc::clone(&lane.server), self.0.clone());
-        // Runs separately, since it reads and writes files.
+        // In a separate task, since it reads and writes files.
         tokio::spawn(async move {
             let Some((key, token)) = line.split_once('|') else {
                 return;

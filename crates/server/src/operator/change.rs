@@ -16,11 +16,11 @@ use crate::conn::CloseReason;
 use crate::server::Server;
 use crate::{clock, reload};
 
-/// Applies new account JWTs by account key, and stores them in the folder if there is one. The first is the requested
-/// one: errors in the others are ignored.
+/// Applies new account JWTs, given by account key, and stores them in `folder` if there is one. The first is the
+/// requested account; errors in the others are only logged.
 ///
 /// # Errors
-/// Why not.
+/// The first JWT is invalid or cannot be stored.
 pub(super) async fn update(
     server: &Arc<Server>,
     tokens: &[(String, String)],
@@ -47,7 +47,7 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Applies `token`, unless it is not valid yet and the account has another: its clients would be locked out.
+/// Applies `token`, unless it is not yet valid and the account already has a JWT: that would lock its clients out.
 fn admit(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
     let claims = trust.read(token).map_err(|issues| issues.join(", "))?.claims;
     if claims.subject == key && claims.not_before_s > clock::unix_s() && trust.tenant(key).is_some() {
@@ -60,7 +60,7 @@ fn admit(trust: &mut Trust, key: &str, token: &str) -> Result<(), String> {
     trust.admit(key, token).map_err(|issues| issues.join(", "))
 }
 
-/// Removes accounts and disconnects their clients; returns errors.
+/// Removes accounts and disconnects their clients. Returns the errors.
 pub(super) async fn delete(server: &Arc<Server>, keys: &[String], folder: &Folder) -> Vec<String> {
     let _one_at_a_time = server.reloading.lock().await;
     let mut trust = trust(server);

@@ -20,18 +20,18 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 use crate::server::Server;
 
-/// Most accounts fetched together because of imports.
+/// Maximum number of accounts in one fetch, which follows imports.
 const TOGETHER_MAX: usize = 100;
-/// Most concurrent fetches, since unauthenticated clients can name any account.
+/// Maximum number of concurrent fetches, since unauthenticated clients can name any account.
 const AT_A_TIME: usize = 32;
-/// A longer answer of an account server is refused.
+/// Longer responses from an account server are rejected.
 const JWT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most queued answers of other servers.
+/// Maximum number of queued responses from other servers.
 const ANSWERS_MAX: usize = 64;
-/// Wait for one more answer where the number of servers is not known.
+/// How long to wait for one more response when the number of servers is unknown.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Outcome of a fetch, once it has ended.
+/// Receives the result of a fetch.
 pub(crate) type Fetched = watch::Receiver<Option<Result<(), String>>>;
 
 /// Running fetches.
@@ -50,13 +50,13 @@ impl Default for Fetches {
     }
 }
 
-/// Fetches and applies the account `key` for a login. Other servers with JetStream fetch it as well, since they answer its
-/// requests. `None` without a source to ask.
+/// Fetches and applies the account `key` for a login. Other JetStream servers then fetch it too, since they handle its
+/// requests. Returns `None` if there is no source to query.
 pub(crate) fn account(server: &Arc<Server>, key: &str) -> Option<Fetched> {
     begin(server, key, true)
 }
 
-/// Fetches the account `key` for this server alone, unless it is here.
+/// Fetches the account `key` for this server only, unless it is already loaded.
 pub(crate) async fn ensure(server: &Arc<Server>, key: &str) {
     let trust = server.live.load().trust.clone();
     if trust.is_some_and(|trust| trust.tenant(key).is_none())
@@ -66,7 +66,7 @@ pub(crate) async fn ensure(server: &Arc<Server>, key: &str) {
     }
 }
 
-/// Waits for the end of a fetch, whose failure is in the log.
+/// Waits until a fetch has finished. The fetch logs its own failure.
 pub(crate) async fn ended(mut fetched: Fetched) {
     let _has_ended = fetched.wait_for(Option::is_some).await.is_ok();
 }
@@ -109,7 +109,7 @@ fn begin(server: &Arc<Server>, key: &str, is_shared: bool) -> Option<Fetched> {
     Some(fetched)
 }
 
-/// Servers that can be asked.
+/// The servers that can answer a lookup.
 struct Others {
     /// Members of the cluster, plus one for each hub of the system account and each gateway.
     count: usize,
@@ -132,7 +132,7 @@ fn others(server: &Server) -> Others {
     }
 }
 
-/// A valid JWT of the account `key` that somebody has put into the resolver's folder, and that is not in force yet.
+/// A valid JWT for the account `key` that was placed in the resolver's directory and is not applied yet.
 fn stored(server: &Server, key: &str) -> Option<String> {
     let folder = server.resolver.get()?.folder().filter(|_| is_account(key))?;
     let token = folder::token(folder.dir.as_ref(), key)?;
@@ -158,7 +158,7 @@ async fn fetch(server: &Arc<Server>, key: &str) -> Result<(), String> {
         let token = match one(server, resolver, &next).await {
             Ok(token) => token,
             Err(why) if next == key => return Err(why),
-            // The import waits until its exporter is known.
+            // The import stays inactive until its exporter is loaded.
             Err(why) => {
                 tracing::debug!("Account [{next}] is imported from: {why}");
                 continue;
@@ -170,7 +170,7 @@ async fn fetch(server: &Arc<Server>, key: &str) -> Result<(), String> {
     change::update(server, &tokens, resolver.folder()).await
 }
 
-/// Missing accounts from which the account of `token` imports.
+/// Returns the accounts that the account of `token` imports from and that are not loaded.
 pub(super) fn missing(server: &Server, token: &str) -> Vec<String> {
     let claims: Option<Claims<AccountClaims>> = decode(token).ok();
     let trust = server.live.load().trust.clone();
@@ -202,7 +202,7 @@ async fn one(server: &Arc<Server>, resolver: &Resolver, key: &str) -> Result<Str
         .map_err(|_| "fetching jwt timed out".to_owned())?
 }
 
-/// Receives answers of other servers.
+/// Receives the responses of other servers.
 #[derive(Debug)]
 struct Answers(mpsc::Sender<Vec<u8>>);
 
@@ -213,7 +213,7 @@ impl Service for Answers {
     }
 }
 
-/// Asks all other servers for the account `key`. Those without it send an empty answer.
+/// Asks all other servers for the account `key`. Servers without it send an empty response.
 async fn look_up(server: &Arc<Server>, key: &str) -> Result<String, String> {
     let absent = || "account jwt not found".to_owned();
     let system = server.accounts.get(server.system_account()).ok_or_else(absent)?;
@@ -223,7 +223,7 @@ async fn look_up(server: &Arc<Server>, key: &str) -> Result<String, String> {
     system.subscribe(&sub);
     let _heard = Heard(&system, &sub);
     let subject = format!("$SYS.REQ.ACCOUNT.{key}.CLAIMS.LOOKUP");
-    // The lane must not live across an await.
+    // The dispatcher must not live across an await.
     {
         let mut lane = Lane::new(server, &system);
         lane.route(&Routed {
@@ -249,7 +249,7 @@ async fn look_up(server: &Arc<Server>, key: &str) -> Result<String, String> {
     }
 }
 
-/// Removes a subscription of the server when it is dropped.
+/// Removes an internal subscription on drop.
 struct Heard<'a>(&'a crate::account::Account, &'a Arc<Sub>);
 
 impl Drop for Heard<'_> {

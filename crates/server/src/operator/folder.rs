@@ -1,4 +1,4 @@
-//! The folder of a full resolver, with a file `<key>.jwt` per account. Verifies no JWT.
+//! The JWT directory of a full or cache resolver, with one file `<key>.jwt` per account. Does not verify JWTs.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
@@ -20,10 +20,10 @@ fn failed(path: &Path, error: &std::io::Error) -> String {
     format!("{}: {error}", path.display())
 }
 
-/// JWTs of all accounts by key. A missing folder has none.
+/// Reads the JWTs of all accounts, by key. A missing directory counts as empty.
 ///
 /// # Errors
-/// Why it cannot be read.
+/// The directory or a file cannot be read.
 pub(super) fn tokens(folder: &Path) -> Result<BTreeMap<String, String>, String> {
     let entries = match std::fs::read_dir(folder) {
         Ok(entries) => entries,
@@ -55,11 +55,10 @@ pub(super) fn token(folder: &Path, key: &str) -> Option<String> {
     Some(token.trim().to_owned())
 }
 
-/// Writes the JWT of the account `key` atomically, readable only by the server's user. The folder may have `most`
-/// accounts.
+/// Writes the JWT of the account `key` atomically, readable only by the server's user.
 ///
 /// # Errors
-/// Why not.
+/// The directory already holds `max` other accounts, or the write fails.
 pub(super) fn save(folder: &Path, key: &str, token: &str, most: Option<usize>) -> Result<(), String> {
     let path = path(folder, key);
     if let Some(most) = most
@@ -122,10 +121,10 @@ fn make(folder: &Path) -> std::io::Result<()> {
     builder.create(folder)
 }
 
-/// Removes the JWT of the account `key`, or renames it unless `for_good`. A missing one is no error.
+/// Deletes the JWT of the account `key`; without `hard_delete`, renames it instead. A missing file is not an error.
 ///
 /// # Errors
-/// Why not.
+/// The file cannot be deleted or renamed.
 pub(super) fn remove(folder: &Path, key: &str, for_good: bool) -> Result<(), String> {
     let path = path(folder, key);
     let done = if for_good {

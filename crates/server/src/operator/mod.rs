@@ -26,7 +26,7 @@ pub(crate) use catch_up::catch_up;
 pub(crate) use fetch::{Fetches, account as fetch, ended, ensure};
 pub(crate) use requests::serve;
 
-/// Reads an operator's JWT from the text itself or from a file; gives it with its claims.
+/// Reads an operator JWT, given inline or as a file name. Returns it with its claims.
 fn operator(written: &Written) -> Result<(String, Claims<OperatorClaims>), String> {
     let failed = |why: String| format!("{}: error parsing operator JWT: {why}", written.place);
     let text = match read_bytes(&written.text) {
@@ -39,10 +39,10 @@ fn operator(written: &Written) -> Result<(String, Claims<OperatorClaims>), Strin
     Ok((token.to_owned(), claims))
 }
 
-/// Loads the accounts of the operators in `settings`.
+/// Loads the operators of `settings` and their accounts.
 ///
 /// # Errors
-/// Everything that is wrong, one line each.
+/// All errors, one per line.
 pub(crate) fn trust(settings: &mut Settings) -> Result<(), String> {
     let operators = settings.operators.operators.iter().map(operator);
     let (tokens, operators) = operators.collect::<Result<(Vec<_>, Vec<_>), _>>()?;
@@ -53,7 +53,7 @@ pub(crate) fn trust(settings: &mut Settings) -> Result<(), String> {
         let issued_s = |token: &str| decode::<AccountClaims>(token).map_or(0, |claims| claims.issued_s);
         let preload = &mut settings.operators.preload;
         for (key, token) in folder::tokens(folder.dir.as_ref())? {
-            // The newer of two JWTs counts.
+            // The newer of two JWTs wins.
             if preload
                 .get(&key)
                 .is_none_or(|given| issued_s(given) <= issued_s(&token))
@@ -71,7 +71,7 @@ pub(crate) fn trust(settings: &mut Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Adds the accounts that were fetched to the `fresh` settings of a reload: no file has them, or a cache has dropped theirs.
+/// Copies fetched accounts into the `settings` of a reload, since no file holds them, or the cache has evicted theirs.
 pub(crate) fn carry_over(server: &Server, fresh: &mut Settings) {
     if !matches!(server.resolver.get(), Some(Resolver::Url(_) | Resolver::Cache(_))) {
         return;
@@ -85,17 +85,17 @@ pub(crate) fn carry_over(server: &Server, fresh: &mut Settings) {
         let (key, issued_s) = (&tenant.claims.subject, tenant.claims.issued_s);
         let given = trust.tenant(key);
         if given.is_none_or(|given| given.claims.issued_s < issued_s) {
-            // Fails with other operators only, which `check_reload` refuses.
+            // Fails only if the operators changed, which `check_reload` rejects.
             let _admitted = trust.admit(key, &tenant.token);
         }
     }
     fresh.take_on(Arc::new(trust), clock::unix_s());
 }
 
-/// Stores preloaded accounts in the resolver's folder, if it has one.
+/// Stores preloaded accounts in the resolver's directory, if it has one.
 ///
 /// # Errors
-/// Why that fails.
+/// A JWT cannot be stored.
 pub(crate) fn keep(trust: &Trust, resolver: &Resolver) -> Result<(), String> {
     let Some(folder) = resolver.folder() else {
         return Ok(());
@@ -115,7 +115,7 @@ pub(crate) fn keep(trust: &Trust, resolver: &Resolver) -> Result<(), String> {
 /// Checks that a reload changes neither operators nor the resolver, and stores new preloaded accounts.
 ///
 /// # Errors
-/// Why it is refused, in nats-server's words.
+/// The reload is not supported; the text matches nats-server's.
 pub(crate) fn check_reload(
     server: &Server,
     trust: Option<&Trust>,
@@ -145,7 +145,7 @@ pub(crate) fn check_reload(
     if server.resolver.get() != resolver {
         return refused("AccountResolver", &server.resolver.get(), &resolver);
     }
-    // A cache would get back what it has dropped.
+    // Skipped for a cache resolver, which would get back the accounts that it has evicted.
     let full = resolver.filter(|resolver| !matches!(resolver, Resolver::Cache(_)));
     full.map_or(Ok(()), |resolver| keep(trust, resolver))
 }
@@ -169,7 +169,7 @@ pub(crate) fn tiers(live: &Live, account: &str) -> Option<BTreeMap<String, Accou
     (!tiers.is_empty()).then(|| limits.collect())
 }
 
-/// Ends imports in the second in which their activation expires.
+/// Removes imports as soon as their activation token expires.
 pub(crate) async fn end_imports(server: Arc<Server>) {
     loop {
         let changed = server.accounts_changed.notified();

@@ -1,4 +1,4 @@
-//! `$SYS.REQ.CLAIMS.…`: an administrator pushes, looks up and deletes account JWTs. Answers are nats-server's.
+//! `$SYS.REQ.CLAIMS.…`: requests that push, look up and delete account JWTs. Responses match nats-server's.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use crate::system::{say, server_info};
 
 /// Subjects for new JWTs, by account key.
 const UPDATES: [&str; 2] = ["$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE", "$SYS.ACCOUNT.*.CLAIMS.UPDATE"];
-/// Requests that only a resolver with a folder answers.
+/// Requests that a full resolver handles.
 const OF_FOLDER: [&str; 4] = [
     "$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP",
     "$SYS.REQ.CLAIMS.UPDATE",
     "$SYS.REQ.CLAIMS.LIST",
     "$SYS.REQ.CLAIMS.DELETE",
 ];
-/// Requests of a cache resolver, whose folder has only some accounts.
+/// Requests that a cache resolver handles, whose directory has only some accounts.
 const OF_CACHE: [&str; 3] = [
     "$SYS.REQ.CLAIMS.UPDATE",
     "$SYS.REQ.CLAIMS.LIST",
@@ -69,7 +69,7 @@ impl Service for Requests {
         let body = message.payload().to_vec();
         let reply = message.reply.map(<[u8]>::to_vec);
         let (server, account) = (Arc::clone(&lane.server), Arc::clone(&lane.account));
-        // Runs separately, since it reads and writes files.
+        // In a separate task, since it reads and writes files.
         tokio::spawn(async move {
             let answers = answer(&server, &subject, &body).await;
             let Some(reply) = reply else { return };
@@ -93,13 +93,13 @@ impl Service for Requests {
     }
 }
 
-/// One message of an answer.
+/// One message of a response.
 enum Answer {
     Json(Value),
     Text(String),
 }
 
-/// Answers with the outcome of a change of `account`, and logs it.
+/// Logs the outcome of a change to `account`, and builds the response.
 fn outcome(server: &Server, account: &str, message: &str, error: Option<&str>) -> Vec<Answer> {
     let mut told = json!({});
     if !account.is_empty() {
@@ -153,7 +153,7 @@ async fn answer(server: &Arc<Server>, subject: &str, body: &[u8]) -> Vec<Answer>
     }
 }
 
-/// Unexpired accounts in the folder.
+/// The unexpired account JWTs in the directory.
 fn valid(folder: &Folder) -> Vec<(String, String)> {
     let tokens = folder::tokens(folder.dir.as_ref()).unwrap_or_else(|why| {
         tracing::error!("list request error: {why}");
@@ -166,7 +166,7 @@ fn valid(folder: &Folder) -> Vec<(String, String)> {
     tokens.into_iter().filter(|(_, token)| counts(token)).collect()
 }
 
-/// Checksum over JWTs, which is equal for folders with the same content.
+/// An order-independent digest of JWTs, equal for directories with the same content.
 fn sum(tokens: &[(String, String)]) -> [u8; 32] {
     let mut all = [0; 32];
     for (_, token) in tokens {
@@ -176,12 +176,12 @@ fn sum(tokens: &[(String, String)]) -> [u8; 32] {
     all
 }
 
-/// The same for the tokens in `folder`.
+/// The digest of the unexpired JWTs in `folder`.
 pub(super) fn digest(folder: &Folder) -> [u8; 32] {
     sum(&valid(folder))
 }
 
-/// All JWTs, unless the requester has the same.
+/// Responds with all JWTs, unless the requester's digest matches. An empty message ends the response.
 fn pack(folder: &Folder, theirs: &[u8]) -> Vec<Answer> {
     let tokens = valid(folder);
     let own = sum(&tokens);
@@ -194,7 +194,7 @@ fn pack(folder: &Folder, theirs: &[u8]) -> Vec<Answer> {
     answers
 }
 
-/// Why a resolver with a folder does not store `claims`.
+/// The reason why a directory resolver rejects `claims`, if any.
 fn validation_error(claims: &Claims<AccountClaims>) -> Option<String> {
     let issues = claims.issues();
     if issues.is_empty() {
@@ -204,7 +204,7 @@ fn validation_error(claims: &Claims<AccountClaims>) -> Option<String> {
     }
 }
 
-/// Applies a new JWT, which must be of the account `key` if that is given.
+/// Applies a new JWT, which must be for the account `key` if that is given.
 async fn update(
     server: &Arc<Server>,
     key: Option<&str>,
@@ -225,7 +225,7 @@ async fn update(
         }
     };
     let subject = claims.subject.as_str();
-    // It becomes the name of a file.
+    // The subject is used as a file name.
     if !is_account(subject) {
         return outcome(server, subject, failed, Some("invalid public key"));
     }

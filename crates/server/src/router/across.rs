@@ -1,5 +1,5 @@
-//! Messages between accounts: requests by service imports, their answers, and messages by stream imports. Each
-//! continues on a lane of the other account, which this one holds.
+//! Routing between accounts: requests through service imports, their responses, and messages through stream imports. A
+//! message continues on a dispatcher for the other account, which the first dispatcher owns.
 
 use std::sync::Arc;
 
@@ -25,21 +25,21 @@ use crate::mqtt;
 pub(crate) const ASKER: &str = "Nats-Request-Info";
 /// Prefix of ack subjects, which have their own import.
 const ACK: &[u8] = b"$JS.ACK.";
-/// Most imports that a message may pass.
+/// Maximum number of imports that a message may pass through.
 const PASSED_MAX: usize = 64;
 
-/// Target in another account.
+/// A subscription target in another account.
 #[derive(Debug)]
 pub(crate) enum Across {
     /// A service of another account.
     Request(Arc<Service>),
-    /// The requester of an answer.
+    /// The requester that waits for a response.
     Answer,
     /// A subscription in another account.
     Stream(ImportedSub),
 }
 
-/// A subscription that hears another account by a stream import.
+/// A subscription that receives another account's messages through a stream import.
 #[derive(Debug)]
 pub(crate) struct ImportedSub {
     pub(crate) import: Arc<Stream>,
@@ -48,23 +48,23 @@ pub(crate) struct ImportedSub {
     pub(crate) sub: Arc<Sub>,
 }
 
-/// Import by which a message came from another account.
+/// The chain of imports through which a message came from another account.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ImportPath<'a> {
-    /// The requested service; none for an answer.
+    /// The requested service; `None` for a response.
     service: Option<&'a Service>,
     /// The requester, as the first service saw it.
     asker: Option<&'a ClientInfo>,
     /// Previous import.
     before: Option<&'a Self>,
-    /// The message as it was published: headers, and these with the payload.
+    /// The message as originally published: the header length, and headers plus payload.
     headers_len: usize,
     body: &'a [u8],
     shared: Option<&'a Bytes>,
 }
 
 impl ImportPath<'_> {
-    /// Whether `service` would send the message in a circle.
+    /// Whether importing `service` would create a cycle, or exceed the depth limit.
     fn repeats(&self, service: &Service) -> bool {
         let mut at = Some(self);
         let mut passed = 0;
@@ -83,7 +83,7 @@ impl ImportPath<'_> {
     }
 }
 
-/// The [`ImportPath`] of a deferred message, without the imports that it has passed. A circle is detected on its next round.
+/// The [`ImportPath`] of a deferred message, without the chain of imports. A cycle is detected on its next iteration.
 #[derive(Debug)]
 pub(super) struct OwnedImportPath {
     asker: Option<ClientInfo>,
@@ -100,7 +100,7 @@ impl OwnedImportPath {
         }
     }
 
-    /// Its memory, bytes.
+    /// Memory use, bytes.
     pub(super) fn size(&self) -> usize {
         size_of::<Self>() + self.body.len()
     }
@@ -117,7 +117,7 @@ impl OwnedImportPath {
     }
 }
 
-/// The subject that a message is routed on in the importing account, with the message's encoded forms.
+/// A message's subject in the importing account, with its encoded forms there.
 #[derive(Debug)]
 pub(super) struct Renamed {
     stream: Arc<Stream>,
@@ -125,13 +125,12 @@ pub(super) struct Renamed {
     encoded: Encoded,
 }
 
-/// The reply subject, if there is one.
 fn wants_answer(reply: Option<&[u8]>) -> Option<&[u8]> {
     reply.filter(|reply| !reply.is_empty())
 }
 
 impl Lane {
-    /// Runs `route` in `account`. If that must wait for a slow receiver, this lane does.
+    /// Runs `route` with the dispatcher for `account`. Backpressure and stalls propagate to this dispatcher.
     pub(super) fn in_account<T>(&mut self, account: &Arc<Account>, route: impl FnOnce(&mut Self) -> T) -> T {
         let known = self
             .others
@@ -154,7 +153,7 @@ impl Lane {
         done
     }
 
-    /// Hands `message`, which was routed on `to`, to another account.
+    /// Delivers `message`, which was routed on `to`, to another account.
     pub(super) fn hand_across(
         &mut self,
         sub: &Sub,
@@ -186,7 +185,7 @@ impl Lane {
         if service.replaces_jetstream && self.has_jetstream(to) {
             return false;
         }
-        // Only the requester's server sends requests to services.
+        // Only the requester's server applies service imports.
         if message.is_from_peer() || message.crossed.is_some_and(|crossed| crossed.repeats(service)) {
             return false;
         }
@@ -194,7 +193,7 @@ impl Lane {
         let there = import.target(to);
         let mappings = service.exporter.mappings();
         let mapped = mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, &there));
-        // The import's own transform may leave nothing of the subject.
+        // The import's transform may yield an empty subject.
         let Some(there) = mapped.subject(there).filter(|there| !there.is_empty()) else {
             return true;
         };
@@ -256,7 +255,7 @@ impl Lane {
         taken
     }
 
-    /// Creates the reply subject for the service.
+    /// Registers the request in the exporting account, and returns the reply subject for the service.
     fn expect(&mut self, service: &Service, message: &Routed<'_>, asker: &ClientInfo) -> Option<Vec<u8>> {
         let import = &service.import;
         let latency = import.latency.as_ref();
@@ -285,16 +284,16 @@ impl Lane {
         Some(reply)
     }
 
-    /// Delivers an answer to its requester.
+    /// Delivers a response to its requester.
     pub(super) fn answer(&mut self, message: &Routed<'_>, to: &[u8]) -> bool {
         if message.from.is_none() && self.take_responder(message, to) {
             return true;
         }
         let Some(expected) = self.account.answers.take(to, message.body.is_empty()) else {
-            // Late answers are dropped without an error for the service.
+            // A late response is dropped without an error for the service.
             return message.from.is_some();
         };
-        // An answer may have a reply subject too.
+        // A response may itself have a reply subject.
         let reply = match wants_answer(message.reply) {
             Some(reply) if !reply.starts_with(ACK) => {
                 let back = Expected::new(&self.account, reply, expected.responses, expected.threshold_ns());
@@ -319,7 +318,7 @@ impl Lane {
             reply: reply.as_deref(),
             far_reply: None,
             groups: None,
-            // In the requester's account the reply is a new message, which all other servers may get.
+            // In the requester's account the response is a new message, which may be forwarded to any server.
             via: Via::Here,
             crossed: Some(&crossed),
             ..*message
@@ -351,7 +350,7 @@ impl Lane {
         taken || message.from.is_some()
     }
 
-    /// Delivers a message to a subscription of another account.
+    /// Delivers a message through a stream import to a subscription in another account.
     pub(super) fn hear(
         &mut self,
         imported: &ImportedSub,
@@ -365,7 +364,7 @@ impl Lane {
             sub: of,
             ..
         } = imported;
-        // Requests from other accounts only reach services.
+        // A message that came through a service import is not exported again.
         if message.crossed.is_some() {
             return false;
         }
@@ -398,7 +397,7 @@ impl Lane {
             Target::Service(service) => service.on_message(&heard, self),
             Target::Mqtt(client) => self.hand_to_mqtt(of, client, &heard, subject),
             Target::Leaf(remote) => {
-                // In another account it may return to the leaf node that sent it.
+                // In another account, the message may go back to the leaf node that sent it.
                 let via = match heard.via {
                     Via::Route { .. } => Via::Route { origin: None },
                     _ => Via::Here,
@@ -408,7 +407,7 @@ impl Lane {
                     let at = ImportedCopy::place(&mut encoded.imported, stream, &remote.leaf);
                     encoded.imported[at].add(of.queue.as_deref());
                     if self.trace.is_some() {
-                        // Only here does the message have the trace headers for the importing account.
+                        // Send now, since only here does the message have the trace headers for the importing account.
                         encoded.imported[at].send(self, to, message);
                     }
                     true
@@ -422,7 +421,7 @@ impl Lane {
 }
 
 impl Routed<'_> {
-    /// Calls `take` with the message without the requester's header, as streams store it and the server reads it.
+    /// Calls `handle` with the message without `Nats-Request-Info`, as streams store it and internal services read it.
     pub(super) fn without_asker<T>(&self, take: impl FnOnce(&Routed<'_>) -> T) -> T {
         if let Some(crossed) = self.crossed {
             return take(&Routed {

@@ -1,5 +1,5 @@
-//! Requests and answers between clusters: answers find the requester's cluster, and requests carry a reply subject for
-//! that.
+//! Request-reply across gateways. A request's reply subject gets a prefix that identifies the requester's cluster and
+//! server, and the response is routed back by that prefix.
 
 use bytes::Bytes;
 use natterjack_proto::route::Forwarded;
@@ -36,7 +36,7 @@ impl Lane {
         self.route_inbound(link, message.subject, message.subject, &routed);
     }
 
-    /// Gives `message` its original reply subject, and records the way back to another cluster.
+    /// Strips the gateway prefix from the reply subject of `message`, and records it for the response.
     pub(crate) fn note_asker(&self, message: &mut Routed<'_>) {
         if let Some(far) = message.reply
             && let Some(origin) = Origin::parse(far)
@@ -46,8 +46,8 @@ impl Lane {
         }
     }
 
-    /// Delivers the answer `message` to a requester in another cluster, if `to` is such a reply subject; returns
-    /// whether there was one.
+    /// Routes the response `message` to a requester behind a gateway, if `to` is such a reply subject. Returns `None`
+    /// if the message must be routed normally, and otherwise whether it was delivered.
     pub(super) fn answer_far(
         &mut self,
         to: &[u8],
@@ -72,7 +72,7 @@ impl Lane {
             }
             if let Some(gateway) = gateways.to_cluster(origin.cluster) {
                 if !is_far {
-                    // Subscribers outside the requester's cluster get the answer under its own subject.
+                    // Subscribers outside the requester's cluster receive the response on the unprefixed subject.
                     let is_elsewhere = |sub: &&SubRef| match &sub.0.target {
                         Target::Gateway(remote) => remote.gateway.cluster != gateway.cluster,
                         _ => true,
@@ -93,7 +93,7 @@ impl Lane {
         is_heard.then(|| self.route_once_to(far, &message.renamed(to, far)))
     }
 
-    /// Delivers an answer to a client of this cluster.
+    /// Delivers a response to a requester in this cluster.
     fn answer_here(
         &mut self,
         to: &[u8],
@@ -122,7 +122,7 @@ impl Lane {
         self.route_once_to(origin.reply, &answer)
     }
 
-    /// Cluster of the sender of `message`, if it is another known one.
+    /// The sender's cluster, if `message` comes from another known cluster.
     pub(crate) fn cluster_of(&self, message: &Routed<'_>) -> Option<String> {
         match (message.far_reply, message.via) {
             (Some(reply), _) => self.server.gateways.get()?.called(Origin::parse(reply)?.cluster),
@@ -132,8 +132,8 @@ impl Lane {
         }
     }
 
-    /// Whether a request on `to` is for the meta group, and `gateway` leads to a cluster with another one. Requests that name the account
-    /// they ask for are meant for that cluster.
+    /// Whether a request on `to` is for the meta group, and `gateway` leads to a cluster with a different meta group.
+    /// Requests that carry `Nats-Request-Info` are meant for that cluster.
     pub(super) fn is_kept_here(&self, gateway: &Gateway, to: &[u8], message: &Routed<'_>) -> bool {
         let is_here = !message.is_on_behalf && asks_cluster(to);
         let jetstream = is_here.then(|| self.server.jetstream()).flatten();
@@ -143,12 +143,12 @@ impl Lane {
         })
     }
 
-    /// Reply subject with the requester's cluster, if a request for another cluster needs it.
+    /// The reply subject with this server's gateway prefix, if a request to another cluster needs it.
     pub(super) fn far_reply(&self, message: &Routed<'_>) -> Option<Vec<u8>> {
         let reply = message.reply.filter(|reply| !reply.is_empty())?;
         let interest = self.account.gateways.get()?;
         let is_known = reply.starts_with(ACK) || reply.starts_with(PREFIX) || message.far_reply.is_some();
-        // Streams are created in the requester's cluster, so these requests always name it.
+        // Streams are created in the requester's cluster, so JetStream API requests always get the prefix.
         let is_named = asks_cluster(message.subject) || interest.is_young(&self.account, reply);
         if is_known || !is_named {
             return None;

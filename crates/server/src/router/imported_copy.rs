@@ -14,7 +14,7 @@ use crate::leaf::link::Leaf;
 pub(super) struct ImportedCopy {
     stream: Arc<Stream>,
     leaf: Arc<Leaf>,
-    /// Queue groups that are still to be served, each followed by a blank.
+    /// Queue groups that are still to be served, each followed by a space.
     queues: Vec<u8>,
     is_sent: bool,
 }
@@ -42,7 +42,8 @@ impl ImportedCopy {
         }
     }
 
-    /// Sends `message`, which is routed on `to` in the exporting account, unless all its subscribers have it.
+    /// Sends `message`, which is routed on `to` in the exporting account, unless it was already sent for all added
+    /// subscriptions.
     pub(super) fn send(&mut self, lane: &mut Lane, to: &[u8], message: &Routed<'_>) {
         if std::mem::replace(&mut self.is_sent, true) && self.queues.is_empty() {
             return;

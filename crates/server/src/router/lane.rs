@@ -1,5 +1,5 @@
-//! A task's state for routing: connections to flush, cached subscribers, and counters. A lane belongs to one task and
-//! one account, and never waits.
+//! Per-task routing state: connections to flush, cached sublist matches, and counters. A dispatcher belongs to one task
+//! and one account, and never waits.
 
 use std::borrow::Cow;
 use std::hash::BuildHasher as _;
@@ -28,7 +28,6 @@ type Cache = hashbrown::HashMap<Box<[u8]>, Arc<MatchSet<SubRef>>, foldhash::fast
 /// Traffic since it was last added to the counters.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Count {
-    /// Messages.
     pub(crate) messages: u64,
     /// Bytes of headers and payload.
     pub(crate) bytes: u64,
@@ -47,9 +46,9 @@ impl Count {
 pub(crate) enum Mapped {
     /// No mapping applies.
     Unchanged,
-    /// It gets this subject.
+    /// The message gets this subject.
     To(Vec<u8>),
-    /// It is discarded.
+    /// The message is discarded.
     Dropped,
 }
 
@@ -64,29 +63,28 @@ impl Mapped {
     }
 }
 
-/// State that a routing task keeps between messages.
+/// Routes messages for one task in one account, and batches the flushes of their receivers.
 #[derive(Debug)]
 pub(crate) struct Lane {
-    /// The server.
     pub(crate) server: Arc<Server>,
-    /// The account whose subjects it routes.
+    /// The account in which messages are routed.
     pub(crate) account: Arc<Account>,
     cache: Cache,
     cached_generation: u64,
     /// Hashes of recent subjects; empty until the cache is first full. From then on only repeated subjects are cached:
     /// where every subject differs, caching costs more than it saves.
     lately: Vec<u64>,
-    /// Subscribers of a subject that is not cached.
+    /// Reusable match result for subjects that are not cached.
     unremembered: Arc<MatchSet<SubRef>>,
     touched: Vec<Arc<Conn>>,
-    /// Lanes of other accounts, for messages that leave this one.
+    /// Dispatchers for messages that cross into other accounts.
     pub(super) others: Vec<Self>,
     stalled: Option<Arc<Conn>>,
-    /// Gate of a full mailbox, at which the publisher should wait.
+    /// Backpressure of a full mailbox, for which the publisher should wait.
     pub(crate) gate: Option<Arc<Gate>>,
     /// Trace of the current message, if it has one.
     pub(crate) trace: Option<Box<Trace>>,
-    /// Subscribers of a subject that is used once.
+    /// Reusable match result for single-use subjects.
     pub(super) found: MatchSet<SubRef>,
     pub(super) head: Vec<u8>,
     pub(super) tail: Vec<u8>,
@@ -102,7 +100,7 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// Applies the mappings of the lane's account to `subject`.
+    /// Applies the account's subject mappings to `subject`.
     pub(crate) fn mapped(&mut self, subject: &[u8]) -> Mapped {
         let mappings = self.account.mappings();
         mappings.map_or(Mapped::Unchanged, |mappings| self.map(&mappings, subject))
@@ -113,11 +111,11 @@ impl Lane {
         let Some(mapping) = mappings.iter().find(|mapping| mapping.matches(subject)) else {
             return Mapped::Unchanged;
         };
-        // The name takes a lock and a copy.
+        // Getting the cluster name takes a lock and allocates, so do it only if needed.
         let cluster = mapping.names_clusters().then(|| self.server.cluster_name());
         let cluster = cluster.unwrap_or_default();
         match mapping.apply(subject, &cluster, &mut || self.random()) {
-            // A function such as `split` may leave nothing of the subject.
+            // A function such as `split` may yield an empty subject.
             Some(to) if to.is_empty() => Mapped::Dropped,
             Some(to) => Mapped::To(to),
             None if mapping.drops_rest(&cluster) => Mapped::Dropped,
@@ -125,7 +123,7 @@ impl Lane {
         }
     }
 
-    /// A lane into `account`.
+    /// Creates a dispatcher for `account`.
     pub(crate) fn new(server: &Arc<Server>, account: &Arc<Account>) -> Self {
         Self {
             server: Arc::clone(server),
@@ -151,7 +149,7 @@ impl Lane {
         }
     }
 
-    /// Has the publisher wait for `gate`, unless it waits for another.
+    /// Records that the publisher must wait for `backpressure`. Only the first one is kept.
     pub(crate) fn wait_at(&mut self, gate: &Arc<Gate>) {
         self.gate.get_or_insert_with(|| Arc::clone(gate));
     }
@@ -228,7 +226,7 @@ impl Lane {
         self.stalled.take()
     }
 
-    /// Flushes every touched connection once and adds up the counters.
+    /// Flushes each scheduled connection, and adds the local counts to the shared counters.
     pub(crate) fn flush(&mut self) {
         for other in &mut self.others {
             other.flush();

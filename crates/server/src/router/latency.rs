@@ -1,5 +1,5 @@
-//! Latency of exported services: times sampled requests of other accounts, and publishes the results. The requester's
-//! server measures; the responder's server says who answers.
+//! Latency tracking for exported services: measures sampled requests from other accounts, and publishes the results.
+//! The requester's server measures; the responder's server identifies the responder.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::conn::Conn;
 use crate::server::Server;
 use crate::system;
 
-/// Interval of checks for late answers.
+/// Interval of checks for timed-out requests.
 const LATE_EVERY: Duration = Duration::from_millis(250);
 /// Added to a reply subject for the message that describes the responder.
 const RESPONDER: &[u8] = b".responder";
@@ -30,17 +30,17 @@ const KIND: &str = "io.nats.server.metric.v1.service_latency";
 /// Header fields by their canonical names in Go.
 type Fields = BTreeMap<String, Vec<String>>;
 
-/// A timed request.
+/// The latency measurement of one request.
 #[derive(Debug, Clone)]
 pub(crate) struct Timed {
     /// Subject of the result, in the service's account.
     subject: Box<str>,
     requester: ClientInfo,
-    /// Header fields that requested it.
+    /// The trace headers that requested sampling.
     asked_by: Fields,
     /// Time of the request, wall clock.
     since_ns: i64,
-    /// Whether the reply subject had interest then.
+    /// Whether the reply subject had interest at the time of the request.
     pub(crate) is_heard: bool,
     /// The responder, once it is known.
     pub(crate) responder: Option<ClientInfo>,
@@ -53,7 +53,7 @@ pub(crate) struct Status {
     description: &'static str,
 }
 
-/// There was an answer.
+/// The service responded.
 pub(super) const OK: Status = Status {
     code: 200,
     description: "",
@@ -68,12 +68,12 @@ pub(super) const UNAVAILABLE: Status = Status {
     code: 503,
     description: "Service Unavailable",
 };
-/// The requester left before the answer.
+/// The requester unsubscribed before the response.
 pub(crate) const GIVEN_UP: Status = Status {
     code: 408,
     description: "Request Timeout",
 };
-/// The answer was late.
+/// The response did not arrive within the threshold.
 pub(crate) const LATE: Status = Status {
     code: 504,
     description: "Service Timeout",
@@ -101,7 +101,7 @@ fn is_sampled(context: &str, separator: char) -> bool {
     flags.is_some_and(|flags| flags & 1 == 1)
 }
 
-/// Fields that request timing in a traced message, as in nats-server's `shouldSample`; `None` if there are none.
+/// The trace headers in `block` that request sampling, as in nats-server's `shouldSample`; `None` if there are none.
 fn traced(block: &[u8]) -> Option<Fields> {
     let mut fields = Fields::new();
     for (name, value) in Headers::new(block).iter() {
@@ -130,7 +130,8 @@ fn traced(block: &[u8]) -> Option<Fields> {
 }
 
 impl Timed {
-    /// Times `message` of `requester` if `latency` samples it; `draw` is a random number.
+    /// Starts a measurement if `latency` samples `message`, using the random number `random`, or if its headers request
+    /// it.
     pub(super) fn new(
         latency: &Latency,
         message: &Routed<'_>,
@@ -205,7 +206,7 @@ pub(super) fn responder(server: &Server, conn: &Conn) -> ClientInfo {
 }
 
 impl Lane {
-    /// Routes a message of the server's own, which is no part of an answer's trace.
+    /// Routes an internal message, outside the trace of the current response.
     fn route_untraced(&mut self, subject: &[u8], body: &[u8]) {
         let held = self.trace.take();
         self.route(&Routed {
@@ -217,14 +218,14 @@ impl Lane {
         self.trace = held;
     }
 
-    /// Tells the server that times the request on `reply` that `conn` answers it. The answer takes the same way, and
-    /// so arrives later.
+    /// Identifies `conn` as the responder to the server that tracks the request on `reply`. The response follows the
+    /// same path, so it arrives afterwards.
     pub(crate) fn name_responder(&mut self, reply: &[u8], conn: &Conn) {
         let responder = to_vec(&responder(&self.server, conn));
         self.route_untraced(&[reply, RESPONDER].concat(), &responder);
     }
 
-    /// Takes the message of [`Self::name_responder`]; `false` if `message` is another.
+    /// Handles a message from [`Self::send_responder_info`]. Returns `false` for any other message.
     pub(super) fn take_responder(&self, message: &Routed<'_>, to: &[u8]) -> bool {
         let Some(reply) = to.strip_suffix(RESPONDER) else {
             return false;
@@ -236,7 +237,8 @@ impl Lane {
     }
 }
 
-/// Reports timed requests to services of `account` without an answer, until none is left. One task does this for all.
+/// Reports the tracked requests to `account`'s services that get no response. One task per account runs while any are
+/// pending.
 pub(super) fn watch(server: &Arc<Server>, account: &Arc<Account>) {
     if !account.answers.begin_watch() {
         return;

@@ -18,59 +18,58 @@ pub(crate) enum Via<'a> {
     Here,
     /// From another server of the cluster.
     Route {
-        /// Cluster of the leaf node that it comes from.
+        /// The origin cluster, if the message entered through a leaf node.
         origin: Option<&'a [u8]>,
     },
-    /// From a leaf node, or from the hub of this one.
+    /// From a leaf node, or from this server's hub.
     Leaf(&'a Arc<Leaf>),
     /// From another cluster.
     Gateway,
 }
 
-/// One message.
+/// A message that is being routed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Routed<'a> {
     /// Subject the receiver sees.
     pub(crate) subject: &'a [u8],
-    /// Reply subject.
     pub(crate) reply: Option<&'a [u8]>,
-    /// Reply subject for other clusters, if the requester is in one.
+    /// The reply subject with its gateway prefix, if the requester is in another cluster.
     pub(crate) far_reply: Option<&'a [u8]>,
     /// Length of the headers at the start of `body`.
     pub(crate) headers_len: usize,
     /// Headers and payload.
     pub(crate) body: &'a [u8],
-    /// The body again, when it can be shared.
+    /// `body` as a reference-counted buffer, if it can be shared without copying.
     pub(crate) shared: Option<&'a Bytes>,
-    /// The connection that published it.
+    /// The publisher's connection.
     pub(crate) from: Option<&'a Arc<Conn>>,
     /// Queue groups to serve here, for a message from another server.
     pub(crate) groups: Option<Queues<'a>>,
-    /// Its source, which decides where else it goes.
+    /// How the message arrived, which determines where it may be forwarded.
     pub(crate) via: Via<'a>,
     /// Set for a message that came from another account.
     pub(crate) crossed: Option<&'a ImportPath<'a>>,
-    /// Whether a header of the request names its account. Requests of other servers may come without it.
+    /// Whether the request had a `Nats-Request-Info` header, which names its account. Requests from other servers may
+    /// lack it.
     pub(crate) is_on_behalf: bool,
 }
 
 impl<'a> Routed<'a> {
-    /// Whether it came from another server.
+    /// Whether the message came from another server.
     pub(crate) const fn is_from_server(&self) -> bool {
         !matches!(self.via, Via::Here)
     }
 
-    /// Whether it came by a route.
     pub(crate) const fn is_from_route(&self) -> bool {
         matches!(self.via, Via::Route { .. })
     }
 
-    /// Whether it came by a route or a gateway.
     pub(crate) const fn is_from_peer(&self) -> bool {
         matches!(self.via, Via::Route { .. } | Via::Gateway)
     }
 
-    /// Whether it came from a leaf node of the cluster `origin`, which does not get its own messages in the same account.
+    /// Whether the message came from a leaf node of the cluster `origin`, to which it must not return within the same
+    /// account.
     pub(crate) fn is_of(&self, origin: Option<&[u8]>) -> bool {
         let from = match self.via {
             Via::Here | Via::Gateway => None,
@@ -80,8 +79,8 @@ impl<'a> Routed<'a> {
         self.crossed.is_none() && origin.is_some_and(|origin| !origin.is_empty() && from == Some(origin))
     }
 
-    /// Whether other servers of the cluster may get it. Not if it came by a route, since all servers are connected, nor
-    /// from the hub, to which each of them is connected.
+    /// Whether the message may be forwarded to routes. Not if it came from a route, since the cluster is a full mesh,
+    /// nor from the hub, to which every server is connected.
     pub(crate) fn is_for_routes(&self) -> bool {
         match self.via {
             Via::Here | Via::Gateway => true,
@@ -90,7 +89,8 @@ impl<'a> Routed<'a> {
         }
     }
 
-    /// Whether other clusters may get it. Each server sends them its own clients' messages.
+    /// Whether the message may be forwarded to gateways. Each server forwards only the messages that entered the
+    /// cluster through it.
     pub(crate) fn is_for_gateways(&self) -> bool {
         !matches!(self.via, Via::Gateway) && self.is_for_routes()
     }
@@ -106,7 +106,7 @@ impl<'a> Routed<'a> {
     }
 }
 
-/// Header block of the answer to a request on `subject` that nobody takes.
+/// The header block of the 503 no-responders status for a request on `subject`.
 pub(crate) fn no_responders(subject: &[u8]) -> Vec<u8> {
     let mut block = Vec::new();
     headers::start_status(&mut block, "503", "");

@@ -44,18 +44,18 @@ struct Encoded {
     with_headers: Option<bool>,
     /// Other servers that get the message.
     onward: Vec<RemoteReceiver>,
-    /// The message under an import's subject.
+    /// The message under its subject in an importing account.
     renamed: Option<Box<Renamed>>,
     /// Leaf nodes that get it through a stream import.
     imported: Vec<ImportedCopy>,
 }
 
-/// Another server, by its connection.
+/// A directly connected server to which a message is forwarded.
 #[derive(Debug, Clone)]
 enum Peer {
     /// A server of the same cluster.
     Route(Arc<Route>),
-    /// A leaf node, or the hub of this one.
+    /// A leaf node, or this server's hub.
     Leaf(Arc<Leaf>),
     /// A server of another cluster.
     Gateway(Arc<Gateway>),
@@ -75,12 +75,12 @@ impl Peer {
 #[derive(Debug)]
 pub(super) struct RemoteReceiver {
     peer: Peer,
-    /// Queue groups that it serves, each followed by a blank.
+    /// Queue groups that this server must serve, each followed by a space.
     queues: Vec<u8>,
 }
 
 impl Encoded {
-    /// Adds the server at `conn` to those that get the message, for one member of `queue` if given.
+    /// Adds the server at `conn` to the receivers, for one member of `queue` if given.
     fn pass_on(&mut self, conn: &Arc<Conn>, peer: impl FnOnce() -> Peer, queue: Option<&[u8]>) {
         let known = self
             .onward
@@ -130,7 +130,7 @@ impl Lane {
         self.route_once_to(message.subject, message)
     }
 
-    /// The same for subscribers of `to`.
+    /// Like [`Self::route_once`], for the subscribers of `to`.
     pub(crate) fn route_once_to(&mut self, to: &[u8], message: &Routed<'_>) -> bool {
         let mut found = std::mem::take(&mut self.found);
         self.account.sublist.read().match_into(to, &mut found);
@@ -142,7 +142,7 @@ impl Lane {
 
     /// Routes `message` to subscribers of `to`; with `group` only to one member of that queue group.
     pub(crate) fn route_to(&mut self, to: &[u8], group: Option<&[u8]>, message: &Routed<'_>) -> bool {
-        // Deliveries of consumers, traced messages and those that a route has brought to their last server never wait.
+        // Consumer deliveries, traced messages and messages that may not be forwarded to routes are never deferred.
         if self.account.deferrals.is_enabled()
             && message.is_for_routes()
             && group.is_none()
@@ -275,8 +275,8 @@ impl Lane {
             .any(|(_, member)| self.hand(member, message, to, encoded))
     }
 
-    /// Chooses the first queue member to try, with equal probability in the whole cluster. Members behind a leaf node
-    /// are chosen only without others.
+    /// Chooses the first queue member to try, uniformly across the cluster. Members behind a leaf node are chosen only
+    /// if there are no others.
     fn pick(&mut self, queue: &QueueMatch<SubRef>, message: &Routed<'_>) -> usize {
         let random = self.random();
         let below = |n: usize| usize::try_from(random % (n.max(1) as u64)).unwrap_or(0);
@@ -369,9 +369,9 @@ impl Lane {
         }
     }
 
-    /// Whether `sub`, which another server announced, is its JetStream API, and `to` a pull or direct get. The API
-    /// leaves these to streams, so it must not prevent a 503. The message is still forwarded: a client there may watch
-    /// the same subject.
+    /// Whether `sub` is another server's JetStream API subscription, and `to` a pull or direct get. The API leaves
+    /// those to streams, so it must not prevent a 503. The message is still forwarded, since a client there may
+    /// subscribe to the same subject.
     fn is_ignored_by_api(&self, sub: &Sub, to: &[u8]) -> bool {
         *sub.subject == *b"$JS.API.>"
             && sub.queue.is_none()

@@ -1,4 +1,5 @@
-//! Keeps messages that the server sends for a user, to a subject of that user's choice, from acting as requests.
+//! Prevents messages that the server sends on a user's behalf, to a subject of that user's choice, from acting as API
+//! requests.
 
 use super::across::Across;
 use super::lane::Lane;
@@ -9,7 +10,8 @@ use super::sub::{Sub, Target};
 const API_PREFIXES: [&[u8]; 2] = [b"$JS.API.", b"$SYS.REQ."];
 
 impl Sub {
-    /// Whether this is, or imports for, a service of the server that takes no deliveries of consumers.
+    /// Whether this subscription delivers, directly or through an import, to an internal service that does not accept
+    /// consumer deliveries.
     pub(super) fn refuses_deliveries(&self) -> bool {
         match &self.target {
             Target::Service(service) => !service.takes_deliveries(),
@@ -20,8 +22,9 @@ impl Sub {
 }
 
 impl Lane {
-    /// Routes a response of the JetStream or system API. No permission is checked for a reply subject, so as on
-    /// nats-server the response does not reach those APIs, and enters another account only on the way back from an import.
+    /// Routes a response of the JetStream or system API. Reply subjects are not checked against permissions, so, as in
+    /// nats-server, the response never reaches those APIs, and enters another account only as the response to an
+    /// imported request.
     pub(crate) fn route_response(&mut self, response: &Routed<'_>) -> bool {
         let to = response.subject;
         if API_PREFIXES.iter().any(|prefix| to.starts_with(prefix)) {

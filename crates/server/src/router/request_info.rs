@@ -1,4 +1,4 @@
-//! The `Nats-Request-Info` header, which tells a service in another account who is asking.
+//! The `Nats-Request-Info` header, which identifies the requester to a service in another account.
 
 use std::sync::atomic::Ordering;
 
@@ -16,8 +16,8 @@ use crate::monitor::{embed, escape};
 use crate::server::Server;
 use crate::system;
 
-/// `asker` as JSON. Where it describes the connection `from`, the fields of its JWT are added. Where it names this server,
-/// `alts` lists the other clusters, nearest first.
+/// Encodes `requester` as JSON. If it describes the connection `from`, adds the fields of its JWT. If it names this
+/// server, `alts` lists the other clusters, nearest first.
 pub(super) fn request_info(server: &Server, asker: &ClientInfo, from: Option<&Conn>) -> Vec<u8> {
     let gateways = server.gateways.get().filter(|_| asker.server == server.name);
     let mut others = gateways.map_or_else(Vec::new, |gateways| gateways.outbound());
@@ -42,8 +42,8 @@ pub(super) fn request_info(server: &Server, asker: &ClientInfo, from: Option<&Co
     escape(&info.to_string()).into_bytes()
 }
 
-/// Headers and payload with a field for the requester, and the trace destination if there is one; also the length of
-/// the headers.
+/// Copies the message with `Nats-Request-Info` set, and the trace destination if given. Returns the header length, and
+/// headers plus payload.
 pub(super) fn with_asker(message: &Routed<'_>, asker: &[u8], traces: Option<&[u8]>) -> (usize, Vec<u8>) {
     let mut body = Vec::with_capacity(message.body.len() + 128);
     let is_replaced =

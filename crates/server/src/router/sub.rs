@@ -24,8 +24,9 @@ pub(crate) trait Service: Send + Sync + Debug {
         None
     }
 
-    /// Whether it takes deliveries of consumers, which have the stored subject and not the one they were routed on. Whoever
-    /// owns the stream chooses that subject, so no service that reads a command from it may take them.
+    /// Whether the service accepts consumer deliveries, which carry the stored subject instead of the one they were
+    /// routed on. The stream's owner controls that subject, so a service that reads a command from it must not accept
+    /// them.
     fn takes_deliveries(&self) -> bool {
         false
     }
@@ -40,7 +41,7 @@ pub(crate) enum Target {
     Service(Arc<dyn Service>),
     /// Subscribers at another server of the cluster.
     Route(RemoteSub),
-    /// Subscribers at a leaf node, or at this one's hub.
+    /// Subscribers at a leaf node, or at this server's hub.
     Leaf(LeafSub),
     /// Subscribers in another cluster.
     Gateway(GatewaySub),
@@ -63,17 +64,16 @@ pub(crate) struct Sub {
     pub(crate) queue: Option<Box<[u8]>>,
     /// Subscription id of the client.
     pub(crate) sid: Box<[u8]>,
-    /// Where its messages go.
     pub(crate) target: Target,
-    /// Maximum of deliveries; 0 for none.
+    /// Auto-unsubscribe limit; 0 for none.
     pub(crate) max: AtomicU64,
     /// Deliveries so far.
     pub(crate) delivered: AtomicU64,
     /// Whether permissions deny some matching messages.
     pub(crate) filtered: AtomicBool,
-    /// Whether it has ended.
+    /// Whether the subscription was removed.
     pub(crate) closed: AtomicBool,
-    /// Whether routes were told that it has ended, although it still takes messages.
+    /// Whether its interest was withdrawn from routes, although it may still receive messages.
     pub(crate) withdrawn: AtomicBool,
 }
 
@@ -101,7 +101,7 @@ impl Sub {
         Arc::new(Self::to(subject, Target::Service(service)))
     }
 
-    /// A subscription of the server on behalf of a client, which owns it.
+    /// An internal subscription on behalf of a client, which owns it.
     pub(crate) fn own(subject: &[u8], service: Arc<dyn Service>) -> Arc<Self> {
         Arc::new(Self {
             sid: subject.into(),
@@ -109,7 +109,7 @@ impl Sub {
         })
     }
 
-    /// The same as a member of a queue group.
+    /// An internal subscription in a queue group.
     pub(crate) fn queue_service(subject: &[u8], queue: &[u8], service: Arc<dyn Service>) -> Arc<Self> {
         Arc::new(Self {
             queue: Some(queue.into()),
@@ -134,12 +134,12 @@ impl Sub {
         })
     }
 
-    /// Whether a service of the server gets the messages.
+    /// Whether an internal service receives the messages.
     pub(crate) const fn is_own(&self) -> bool {
         matches!(self.target, Target::Service(_))
     }
 
-    /// A subscription of a leaf node, or of the hub of this one.
+    /// A subscription of a leaf node, or of this server's hub.
     pub(crate) fn leaf(subject: &[u8], queue: Option<&[u8]>, remote: LeafSub) -> Arc<Self> {
         Arc::new(Self {
             queue: queue.map(Into::into),
@@ -155,7 +155,7 @@ impl Sub {
         })
     }
 
-    /// A way to another account.
+    /// A subscription that forwards messages to another account.
     pub(crate) fn across(subject: &[u8], queue: Option<&[u8]>, sid: &[u8], across: Across) -> Arc<Self> {
         Arc::new(Self {
             queue: queue.map(Into::into),
@@ -178,7 +178,7 @@ impl Sub {
         match &self.target {
             Target::Client(_) | Target::Service(_) | Target::Across(_) | Target::Mqtt(_) => 1,
             Target::Route(remote) => remote.weight(),
-            // Chosen only without other members.
+            // Chosen only if there are no other members.
             Target::Leaf(_) | Target::Gateway(_) => 0,
         }
     }
@@ -199,7 +199,7 @@ impl Sub {
         }
     }
 
-    /// The connection behind it, if there is one.
+    /// The subscriber's client connection, if any.
     pub(crate) fn conn(&self) -> Option<&Arc<Conn>> {
         match &self.target {
             Target::Client(conn) => Some(conn),
@@ -213,7 +213,7 @@ impl Sub {
         }
     }
 
-    /// Account of its client, if it is another one.
+    /// The importing account, if this is a shadow subscription.
     pub(crate) fn importer(&self) -> Option<&str> {
         match &self.target {
             Target::Across(Across::Stream(imported)) => Some(&imported.importer),
@@ -221,14 +221,14 @@ impl Sub {
         }
     }
 
-    /// Whether it has reached its maximum.
+    /// Whether the auto-unsubscribe limit is reached.
     pub(crate) fn is_exhausted(&self) -> bool {
         let max = self.max.load(Ordering::Relaxed);
         max > 0 && self.delivered.load(Ordering::Relaxed) >= max
     }
 }
 
-/// Handle of a subscription in a routing table.
+/// A subscription as a sublist entry.
 #[derive(Debug, Clone)]
 pub(crate) struct SubRef(pub(crate) Arc<Sub>);
 

@@ -1,5 +1,6 @@
-//! Counts the servers that answer requests in the system account, so that tools know how many answers to wait for. Routes
-//! tell the size of the own cluster; servers behind gateways and leaf nodes are known by their periodic statistics.
+//! Counts the servers that respond to system account requests, so that tools know how many responses to wait for.
+//! Routes give the size of the local cluster; servers behind gateways and leaf nodes are discovered from their periodic
+//! STATSZ reports.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ pub(super) fn count(server: &Server) -> usize {
     1 + cluster.map_or(0, |cluster| cluster.remotes()) + far.count()
 }
 
-/// Subscribes to the reports of other servers. A cluster without gateways and leaf nodes is spared that traffic.
+/// Subscribes to the reports of other servers. Skipped without gateways and leaf nodes, to save that traffic.
 pub(super) fn follow(server: &Server, system: &Account) {
     let leafnodes = &server.live.load().leafnodes;
     if server.gateways.get().is_some() || leafnodes.port != 0 || !leafnodes.remotes.is_empty() {

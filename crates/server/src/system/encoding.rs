@@ -1,4 +1,4 @@
-//! Compresses answers as the requester accepts, like nats-server's `getAcceptEncoding`.
+//! Compresses responses according to `Accept-Encoding`, like nats-server's `getAcceptEncoding`.
 
 use std::io::Write as _;
 
@@ -10,19 +10,18 @@ use crate::conn::io::s2::checksum;
 
 /// Header with accepted encodings.
 const ACCEPT: &str = "Accept-Encoding";
-/// Header with the encoding of the answer.
+/// Header with the encoding of the response.
 const CONTENT: &str = "Content-Encoding";
 /// Start of a framed Snappy stream.
 const SNAPPY_BEGIN: &[u8] = b"\xff\x06\x00\x00sNaPpY";
-/// Most uncompressed bytes per frame.
+/// Maximum uncompressed bytes per frame.
 const SNAPPY_FRAME_MAX: usize = 65_536;
 
 /// Encoding of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encoding {
-    /// `snappy`: frames.
+    /// Framed Snappy.
     Snappy,
-    /// `gzip`.
     Gzip,
     /// No compression, because no known encoding is accepted.
     Identity,

@@ -1,5 +1,5 @@
-//! Events in the system account: connections that open, close or are refused, their number, and the server's shutdown.
-//! Texts and subjects are those of nats-server's `events.go`.
+//! System account events: connects, disconnects, authentication errors, connection counts, OCSP rejections and
+//! shutdown. Texts and subjects match nats-server's `events.go`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -136,19 +136,19 @@ pub(crate) fn on_closed(server: &Arc<Server>, conn: &Conn, reason: CloseReason) 
     );
 }
 
-/// Publishes that a client or leaf node was refused, with the `reason`.
+/// Publishes that the login of a client or leaf node was rejected for `reason`.
 pub(crate) fn on_refused(server: &Arc<Server>, conn: &Conn, reason: CloseReason) {
     let subject = format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", server.id);
     tell(server, &subject, || disconnect(server, conn, reason.text()));
 }
 
-/// Publishes the end of a connection that never joined an account. nats-server counts it to `$G`.
+/// Publishes the disconnect of a connection that never joined an account. nats-server attributes it to `$G`.
 pub(crate) fn on_stranger_gone(server: &Arc<Server>, conn: &Conn, reason: CloseReason) {
     let subject = format!("$SYS.ACCOUNT.{GLOBAL_ACCOUNT}.DISCONNECT");
     tell(server, &subject, || disconnect(server, conn, reason.text()));
 }
 
-/// Tells `account`, whose auth callout decides, why a client was refused.
+/// Publishes why a client was rejected, in the auth callout's `account`.
 pub(crate) fn on_refused_by(server: &Arc<Server>, conn: &Conn, account: &str, reason: &str) {
     let Some(account) = server.accounts.get(account) else {
         return;
@@ -172,7 +172,7 @@ pub(crate) fn on_revoked_link(server: &Arc<Server>, link: &Value, peer: &Value, 
     });
 }
 
-/// Publishes that a connection with the certificate `peer` was refused for that.
+/// Publishes that a connection with the certificate `peer` failed OCSP verification.
 pub(crate) fn on_revoked_peer(server: &Arc<Server>, kind: &str, peer: &Value, reason: &str) {
     let subject = format!("$SYS.SERVER.{}.OCSP.PEER.CONN.REJECT", server.id);
     tell(server, &subject, || {
@@ -181,7 +181,7 @@ pub(crate) fn on_revoked_peer(server: &Arc<Server>, kind: &str, peer: &Value, re
     });
 }
 
-/// An event whose `fields` come before the server's.
+/// An OCSP event, in which `fields` precede `server`.
 fn revoked(server: &Server, kind: &str, fields: [(&str, Value); 2], reason: &str) -> Value {
     let mut event = event(server, kind);
     let this = event.remove("server").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Fields of each request's body, and Go's errors for values of another type. Does not know their meaning.
+//! The JSON field types of each system request, and Go's error texts for type mismatches.
 
 use natterjack_jsapi::json::{Json, is_name};
 
@@ -8,9 +8,9 @@ enum Kind {
     Text,
     Texts,
     Switch,
-    /// A whole number, with the name of its type.
+    /// An integer, with the name of its Go type.
     Number(&'static str),
-    /// A text, with the name of its type.
+    /// A string, with the name of its Go type.
     Named(&'static str),
 }
 use Kind::{Named, Number, Switch, Text, Texts};
@@ -19,7 +19,7 @@ use Kind::{Named, Number, Switch, Text, Texts};
 type Field = (&'static str, Kind);
 
 const INT: Kind = Number("int");
-/// Filter for servers, in every body.
+/// The server filter fields, which every request accepts.
 const FILTER: &[Field] = &[
     ("server_name", Text),
     ("cluster", Text),
@@ -29,7 +29,7 @@ const FILTER: &[Field] = &[
     ("domain", Text),
 ];
 
-/// Pages with the Go type of their request, and its fields.
+/// Each endpoint with the Go type of its request, and that type's fields.
 const PAGES: &[(&str, &str, &[Field])] = &[
     (
         "CONNZ",
@@ -146,7 +146,7 @@ const PAGES: &[(&str, &str, &[Field])] = &[
     ("EXPVARZ", "ExpvarzEventOptions", &[]),
 ];
 
-/// Name of the Go type behind a page, and its fields.
+/// The Go type name and the fields of an endpoint's request.
 fn fields(page: &str) -> Option<(&'static str, &'static [Field])> {
     let found = PAGES.iter().find(|(name, ..)| *name == page);
     found.map(|(_, of, fields)| (*of, *fields))
@@ -162,7 +162,7 @@ pub(super) fn canonical(page: &str, name: &str) -> Option<&'static str> {
 /// Checks the types of all fields.
 ///
 /// # Errors
-/// Go's words for the first that is of another kind.
+/// Go's error text for the first mismatch.
 pub(super) fn check(page: &str, body: &Json<'_>) -> Result<(), String> {
     let Some((name, own)) = fields(page) else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Descriptions of the server and its clients in answers and events.
+//! The server and client descriptions in system responses and events.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,7 +9,7 @@ use crate::clock;
 use crate::conn::{Conn, Facts, Kind, named_by};
 use crate::server::Server;
 
-/// Abilities that nats-server reports with JetStream on: JetStream, binary snapshots, replication per account.
+/// Capabilities that nats-server reports with JetStream on: JetStream, binary snapshots, replication per account.
 const JETSTREAM_FLAGS: u64 = 7;
 /// Flags that nats-server lists, with their defaults.
 const FEATURES: [(&str, bool); 4] = [

@@ -1,5 +1,5 @@
-//! The system account: events and answers of the server there, and its answers to every account. Slow requests run in
-//! separate tasks.
+//! The system account: the server's events and request handlers, including the requests that any account may send. Slow
+//! requests run in separate tasks.
 
 mod active_servers;
 pub(crate) mod encoding;
@@ -32,7 +32,7 @@ pub(crate) use events::{
 pub(crate) use info::{client_info, feature_flags, server_info, shown_user};
 use user_info::UserInfo;
 
-/// Subscribes to requests of `account`'s clients.
+/// Subscribes to the system requests that clients of `account` may send.
 pub(crate) fn serve(server: &Server, account: &Arc<Account>) {
     if server.options.no_system_account {
         return;
@@ -56,8 +56,8 @@ pub(crate) fn start(server: &Arc<Server>) {
     }
 }
 
-/// Publishes `body` on `subject` in the lane's account, compressed if wanted. nats-server's own messages have an empty
-/// reply subject.
+/// Publishes `body` on `subject` in the dispatcher's account, compressed with `encoding` if given. nats-server's
+/// internal messages have an empty reply subject.
 pub(crate) fn say(
     lane: &mut Lane,
     subject: &[u8],
@@ -68,7 +68,7 @@ pub(crate) fn say(
     with_message(subject, reply, body, encoding, |message| lane.route(message));
 }
 
-/// Calls `route` with the message that has `body`.
+/// Encodes `body` as a message, and passes that to `route`.
 fn with_message(
     subject: &[u8],
     reply: Option<&[u8]>,
@@ -109,7 +109,7 @@ pub(crate) fn is_heard(server: &Server, subject: &[u8]) -> bool {
     account.is_some_and(|account| account.has_interest(subject, None))
 }
 
-/// Publishes `json` in the system account, with an empty reply subject as nats-server.
+/// Publishes `json` in the system account, with an empty reply subject like nats-server.
 pub(crate) fn publish(server: &Arc<Server>, subject: &[u8], json: &[u8]) {
     let Some(account) = server.accounts.get(server.system_account()) else {
         return;
@@ -124,7 +124,7 @@ pub(crate) fn publish(server: &Arc<Server>, subject: &[u8], json: &[u8]) {
     lane.flush();
 }
 
-/// Subject of the system account for a request of `account` on `subject`.
+/// The subject in the system account to which nats-server maps a request of `account` on `subject`.
 pub(crate) fn served_as(account: &str, subject: &[u8]) -> Option<String> {
     let what = match subject {
         b"$SYS.REQ.USER.INFO" => return Some(format!("$SYS.REQ.USER.{account}.INFO")),

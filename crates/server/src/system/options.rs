@@ -1,4 +1,4 @@
-//! Body of a request to the server: options of a page under their JSON names, and a filter for servers.
+//! The body of a system request: the options of a monitoring endpoint, and a server filter.
 
 use natterjack_jsapi::json::parse;
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::monitor::connz;
 use crate::monitor::query::Query;
 use crate::server::Server;
 
-/// Options with another name in the query of a page.
+/// Options whose JSON name differs from their HTTP query parameter.
 const RENAMED: [(&str, &str); 7] = [
     ("subscriptions", "subs"),
     ("account", "acc"),
@@ -18,22 +18,23 @@ const RENAMED: [(&str, &str); 7] = [
     ("stream_leader_only", "stream-leader-only"),
     ("filter_subject", connz::FILTER_SUBJECT),
 ];
-/// States of connections, by their numbers.
+/// Connection states, indexed by their number in JSON.
 const STATES: [&str; 3] = ["open", "closed", "any"];
 /// A request's body.
 #[derive(Debug, Default)]
 pub(super) struct Options(Value);
 
 impl Options {
-    /// Reads `body` of a request for `page`, which may be empty.
+    /// Parses the `body` of a request for `page`. The body may be empty.
     ///
     /// # Errors
-    /// Error texts of Go.
+    /// Go's error text for invalid JSON.
     pub(super) fn parse(page: &str, body: &[u8]) -> Result<Self, String> {
         if body.is_empty() {
             return Ok(Self::default());
         }
-        // Only JetStream's answers have the offset of an error, and its decoder words the end differently.
+        // Only JetStream responses include the error's offset, and their decoder has a different text for truncated
+        // input.
         let words = |text: &str| match text.split(" at offset").next() {
             Some("unexpected EOF") => "unexpected end of JSON input".to_owned(),
             words => words.unwrap_or_default().to_owned(),
@@ -50,22 +51,22 @@ impl Options {
         Ok(Self(Value::Object(canonical.collect())))
     }
 
-    /// A text.
+    /// Returns a string field, or an empty string.
     pub(super) fn text(&self, name: &str) -> &str {
         self.0[name].as_str().unwrap_or_default()
     }
 
-    /// A switch.
+    /// Returns a boolean field, or `false`.
     pub(super) fn switch(&self, name: &str) -> bool {
         self.0[name].as_bool().unwrap_or(false)
     }
 
-    /// A number.
+    /// Returns an integer field, or 0.
     pub(super) fn number(&self, name: &str) -> u64 {
         self.0[name].as_u64().unwrap_or(0)
     }
 
-    /// Texts.
+    /// Returns a list of strings, or an empty list.
     pub(super) fn texts(&self, name: &str) -> Vec<String> {
         let list = self.0[name].as_array().into_iter().flatten();
         list.filter_map(|v| v.as_str().map(str::to_owned)).collect()
@@ -94,7 +95,7 @@ impl Options {
                 .all(|tag| options.tags.contains(&tag.trim().to_lowercase()))
     }
 
-    /// Converts to the query of a page; `own` overrides its account.
+    /// Converts the options to the HTTP query of `page`. `account` overrides the requested account.
     pub(super) fn query(&self, page: &str, own: Option<&str>) -> Query {
         let mut pairs = Vec::new();
         if let Some(own) = own {
@@ -106,7 +107,7 @@ impl Options {
                 Value::Bool(_) | Value::Number(_) => value.to_string(),
                 _ => continue,
             };
-            // Health requests use the names of the query.
+            // HEALTHZ uses the same names in JSON and in the query.
             let renamed = RENAMED.iter().find(|(from, _)| from == name && page != "HEALTHZ");
             match (page, name.as_str()) {
                 ("CONNZ", "state") => {

@@ -42,11 +42,11 @@ pub(super) fn serve_others(account: &Account) {
     }
 }
 
-/// Requester of an answer.
+/// Sends the response to one request.
 struct Requester<'a> {
     lane: &'a mut Lane,
     reply: &'a [u8],
-    /// Reply subject of the answer itself; `None` for requests through an import.
+    /// Reply subject of the response itself; `None` for requests through an import.
     no_reply: Option<&'static [u8]>,
     /// Encoding of pages; statistics and errors are never compressed.
     encoding: Option<Encoding>,
@@ -79,7 +79,7 @@ impl Requester<'_> {
         }
     }
 
-    /// Answers an administrative request with its outcome.
+    /// Responds to an administrative request with its outcome.
     fn done(&mut self, outcome: Result<(), String>) {
         let mut body = json!({"server": server_info(&self.lane.server)});
         match outcome {
@@ -97,7 +97,7 @@ impl Requester<'_> {
         self.say(&body);
     }
 
-    /// Runs `make` in a separate task and answers with its result.
+    /// Runs `make` in a separate task and responds with its result.
     fn later<F: Future<Output = Result<Value, Refusal>> + Send + 'static>(
         &self,
         make: impl FnOnce(Arc<Server>) -> F + Send + 'static,
@@ -143,7 +143,7 @@ impl Service for SystemRequests {
             return true;
         }
         let body = message.payload();
-        // Invalid requests of these kinds get no answer.
+        // Invalid requests of these kinds get no response.
         let quiet = matches!(what, "KICK" | "LDM" | "CONNS");
         if matches!(what, "KICK" | "LDM") && body.is_empty() {
             return true;
@@ -166,7 +166,7 @@ impl Service for SystemRequests {
     }
 }
 
-/// The answer to HEALTHZ, from the status and body of the page.
+/// Builds the HEALTHZ response from the status and body of the HTTP endpoint.
 fn health(status: u16, body: &Value) -> Value {
     let mut data = json!({"status": body["status"], "status_code": status});
     for name in ["error", "errors"] {
@@ -177,13 +177,13 @@ fn health(status: u16, body: &Value) -> Value {
     data
 }
 
-/// Answers requests about the server; returns `false` for an unknown page.
+/// Handles a request about the server. Returns `false` for an unknown endpoint.
 fn of_server(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
     let server = Arc::clone(&asker.lane.server);
     let query = options.query(what, None);
     match what {
         "STATSZ" => asker.say(&stats::figures(&server)),
-        // Only the leader of a cluster answers such a request.
+        // Only the meta leader responds to a `leader_only` request.
         "JSZ" if jsz::is_for_leader(&server, &query).is_ok_and(|passes| passes) => {}
         "JSZ" => asker.later(async move |server| jsz::page(&server, &query).await),
         "SLOWZ" => asker.later(async move |server| slowz::page(&server, &query).await),
@@ -235,7 +235,7 @@ fn admin(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
         "RELOAD" => {
             let (account, reply) = (Arc::clone(&asker.lane.account), asker.reply.to_vec());
             let encoding = asker.encoding;
-            // A reload reads files, for which this task must not wait.
+            // A reload reads files, which must not block the publisher's task.
             tokio::spawn(async move {
                 let outcome = reload::reload(&server).await;
                 let mut lane = Lane::new(&server, &account);
@@ -254,7 +254,7 @@ fn admin(asker: &mut Requester<'_>, what: &str, options: &Options) -> bool {
     true
 }
 
-/// Answers requests about the account `name`; returns `false` for an unknown page.
+/// Handles a request about the account `name`. Returns `false` for an unknown endpoint.
 fn of_account(asker: &mut Requester<'_>, name: &str, what: &str, options: &Options) -> bool {
     let server = Arc::clone(&asker.lane.server);
     let account = server.accounts.get(name);

@@ -17,7 +17,7 @@ use crate::monitor::{accountz, extend, varz};
 use crate::route::link::Route;
 use crate::server::Server;
 
-/// First interval of statistics, which doubles up to the last of these.
+/// Initial interval of STATSZ reports, which doubles up to `STATS_INTERVAL`.
 const FIRST: Duration = Duration::from_millis(250);
 const EVERY: Duration = Duration::from_secs(10);
 /// Interval of connection counts per account.
@@ -124,7 +124,7 @@ pub(super) fn figures(server: &Server) -> Value {
         let mut all = json!({"config": config, "stats": stats});
         if let Some(mut meta) = varz::meta(server) {
             meta["name"] = "_meta_".into();
-            // Only the leader lists the others, so that a sum over all answers counts them once.
+            // Only the leader lists the replicas, so that aggregating all responses counts each once.
             let is_leader = meta["leader"] == *server.name;
             if let Some(meta) = meta.as_object_mut().filter(|_| !is_leader) {
                 meta.shift_remove("replicas");

@@ -1,4 +1,4 @@
-//! `$SYS.DEBUG.SUBSCRIBERS`: counts the subscribers of a subject on all servers, which it asks by `$SYS.REQ.ACCOUNT.NSUBS`.
+//! `$SYS.DEBUG.SUBSCRIBERS`: counts the subscribers of a subject on all servers, using `$SYS.REQ.ACCOUNT.NSUBS`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,10 +20,10 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub, SubRef, Target};
 
 const OF_ONE_SERVER: &[u8] = b"$SYS.REQ.ACCOUNT.NSUBS";
-/// How long answers are collected. Servers where the account has no connections send none.
+/// How long responses are collected. Servers where the account has no connections do not respond.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Limits the requests that collect answers at a time; others get no answer.
+/// Limits concurrent collections; further requests get no response.
 static COLLECTING: Semaphore = Semaphore::const_new(256);
 
 /// Subscribes to both requests in the system account.
@@ -102,7 +102,7 @@ impl Service for OfOneServer {
     }
 }
 
-/// Adds up the answers of the servers.
+/// Sums the counts that the servers report.
 #[derive(Debug, Default)]
 struct Sum(AtomicU64);
 
@@ -119,7 +119,7 @@ struct OfAllServers;
 
 impl Service for OfAllServers {
     fn on_message(&self, message: &Routed<'_>, lane: &mut Lane) -> bool {
-        // Like nats-server, answer only clients, and only requests without headers of their own.
+        // Like nats-server, respond only to clients, and only to requests without headers.
         let (Some(reply), Some(conn), 0) = (message.reply, message.from, message.headers_len) else {
             return true;
         };
@@ -139,7 +139,7 @@ impl Service for OfAllServers {
     }
 }
 
-/// Asks all servers, this one included, and answers with the sum.
+/// Queries all servers, including this one, and responds with the sum.
 fn collect(lane: &Lane, reply: Vec<u8>, request: &CountRequest) {
     let Ok(permit) = COLLECTING.try_acquire() else {
         return;
@@ -153,7 +153,7 @@ fn collect(lane: &Lane, reply: Vec<u8>, request: &CountRequest) {
         );
         let sub = Sub::service(inbox.as_bytes(), Arc::clone(&sum) as _);
         system.subscribe(&sub);
-        // The lane must not live across an await.
+        // The dispatcher must not live across an await.
         {
             let mut lane = Lane::new(&server, &system);
             lane.route(&Routed {

@@ -1,4 +1,4 @@
-//! `$SYS.REQ.USER.INFO`: tells a client its user, account and permissions.
+//! `$SYS.REQ.USER.INFO`: returns a client's user, account and permissions.
 
 use natterjack_auth::{Permissions, Rule, SubjectRules};
 use serde_json::{Map, Value, json};
@@ -10,10 +10,8 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::Service;
 
-/// Subject of the request.
 pub(super) const SUBJECT: &[u8] = b"$SYS.REQ.USER.INFO";
 
-/// Answers the request.
 #[derive(Debug)]
 pub(super) struct UserInfo;
 

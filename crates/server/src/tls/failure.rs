@@ -1,25 +1,24 @@
-//! Reasons of failed handshakes, in the words of nats-server's log. Names certificates by their fingerprints only.
+//! TLS handshake errors, with the texts of nats-server's log. Certificates are identified only by fingerprint.
 
 use std::io;
 use std::net::SocketAddr;
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
 
-/// Why there is no encrypted connection.
+/// Why a TLS handshake failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// It took too long.
+    /// The handshake timed out.
     Late,
-    /// The other side closed the connection, maybe in the middle of a message.
+    /// The other side closed the connection.
     Gone {
-        /// Whether it was.
+        /// Whether it closed in the middle of a handshake message.
         is_half: bool,
     },
-    /// The other side speaks something else.
+    /// The other side does not speak TLS.
     NotTls,
     /// The two sides have no common settings, or one does not trust the other.
     Refused {
-        /// Why.
         error: Error,
         /// SHA-256 of the certificate that was refused.
         certificate: Option<String>,
@@ -31,7 +30,6 @@ pub(crate) enum Failure {
     },
     /// The other side's certificate is revoked, or its status is unknown.
     Revoked {
-        /// The text.
         text: &'static str,
     },
     /// The socket failed.
@@ -39,12 +37,12 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// Whether it looks like the probe of a load balancer.
+    /// Whether the failure looks like a load balancer's health probe.
     pub(crate) const fn is_probe(&self) -> bool {
         matches!(self, Self::Late | Self::NotTls)
     }
 
-    /// Details for administrators, in the words of nats-server.
+    /// Additional detail for the debug log, in nats-server's wording.
     pub(crate) fn detail(&self) -> Option<String> {
         match self {
             Self::NotPinned { key: Some(key) } => Some(format!("Failed pinned cert test for key id: {key}")),
@@ -55,7 +53,7 @@ impl Failure {
         }
     }
 
-    /// Whether the other server has another name than it was connected to by.
+    /// Whether the server's certificate does not match the host name that was dialled.
     pub(crate) const fn is_about_name(&self) -> bool {
         matches!(
             self,
@@ -68,7 +66,7 @@ impl Failure {
         )
     }
 
-    /// The text, for a connection from `local` to `remote`.
+    /// The log text, for a connection between `local` and `remote`.
     pub(crate) fn text(&self, local: Option<SocketAddr>, remote: SocketAddr) -> String {
         match self {
             Self::Late => {
@@ -106,7 +104,7 @@ fn refusal(error: &Error) -> String {
         ) => "tls: no cipher suite supported by both client and server".into(),
         Error::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired
-            // Which TLS 1.2 has made necessary.
+            // TLS 1.2 requires this extension.
             | PeerIncompatible::SignatureAlgorithmsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
             | PeerIncompatible::Tls12NotOfferedOrEnabled

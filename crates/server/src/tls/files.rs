@@ -1,5 +1,5 @@
-//! Certificates and keys from files. Errors begin with nats-server's text and then say in brackets which file is wrong and
-//! why, since people mix these files up. No error shows what is in a file.
+//! Loads certificates and keys from files. Errors start with nats-server's text, and add the file and the cause in
+//! parentheses, since these files are easily mixed up. Errors never include file content.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ fn kinds(blocks: &[Block]) -> String {
     kinds.join(" ")
 }
 
-/// The certificates of `path` in its order.
+/// The certificates in `path`, in file order.
 fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
@@ -74,7 +74,7 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
              the server read the file",
         ));
     }
-    // The name of the block does not always say which form it has, so the content does.
+    // The PEM label does not always match the key's format, so detect that from the content.
     let key = PrivateKeyDer::try_from(block.der.as_slice()).map_err(|_| failed("is damaged"))?;
     provider
         .key_provider
@@ -82,7 +82,7 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
         .map_err(|_| failed("is damaged, or of a kind or size that is not supported: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits"))
 }
 
-/// A certificate with its issuers and its key.
+/// Loads a certificate chain and its private key, and checks that they match.
 pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, String> {
     let (cert_file, key_file) = (&pair.cert_file, &pair.key_file);
     let certificates = certificates(cert_file)?;
@@ -129,7 +129,7 @@ fn is_of_other_kind(certificate: &CertificateDer<'_>, algorithm: SignatureAlgori
     oid != wanted
 }
 
-/// The certificates of authorities in `path`.
+/// The CA certificates in `path`.
 pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let file = read_bytes(path)?;
     let blocks = pem::blocks(&file);
@@ -148,8 +148,8 @@ pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, St
     Ok(found)
 }
 
-/// Finds faults that will trouble clients although the files can be used: the order of the chain, a missing part of it, and the
-/// time.
+/// Returns warnings for a chain that loads but that clients may reject: wrong order, a missing intermediate, or outside
+/// its validity period.
 pub(super) fn doubts(
     path: &str,
     chain: &[CertificateDer<'static>],
@@ -177,7 +177,7 @@ pub(super) fn doubts(
     let issuer = own.issuer().as_raw();
     let is_known =
         (0..authorities.len()).any(|at| read(authorities, at).is_some_and(|(_, subject)| subject == issuer));
-    // Public authorities name the place of their certificate, and never issue with their root.
+    // Public CAs set Authority Information Access, and never issue directly from their root.
     let has_issuer_elsewhere = own
         .extensions()
         .iter()

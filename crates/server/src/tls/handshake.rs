@@ -1,5 +1,5 @@
-//! A TLS handshake over a socket. Its costly steps take turns, so that others are served while many clients come at once; the
-//! caller limits its time.
+//! Drives a TLS handshake over a socket. A semaphore limits the CPU-heavy steps, so that a burst of handshakes does not
+//! starve other connections. The caller enforces the timeout.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::sync::LazyLock;
@@ -12,20 +12,20 @@ use super::failure::Failure;
 use super::peer::take_refused;
 use crate::conn::io::tls::Tls;
 
-/// First byte of each record of a handshake, and of an alert.
+/// The content types of handshake and alert records.
 const RECORDS: [u8; 2] = [0x16, 0x15];
 
-/// Half of the processors may be busy with handshakes.
+/// Limits handshakes to half of the CPUs.
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     Semaphore::new((processors / 2).max(1))
 });
 
-/// A socket as rustls wants it. Never blocks.
+/// Adapts a socket to the `Read` and `Write` that rustls needs. Never blocks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Raw<'a> {
     pub(crate) stream: &'a TcpStream,
-    /// Encryption on the way to a proxy, which the proxy takes off.
+    /// The TLS session with a proxy, through which this traffic is tunnelled.
     pub(crate) outer: Option<&'a Tls>,
 }
 
@@ -71,7 +71,7 @@ impl Write for Raw<'_> {
     }
 }
 
-/// Writes what `session` has to say.
+/// Writes the pending records of `session`. Returns whether there were any.
 async fn flush(mut raw: Raw<'_>, session: &mut Connection) -> Result<bool, Failure> {
     let has_spoken = session.wants_write();
     while session.wants_write() {
@@ -86,10 +86,10 @@ async fn flush(mut raw: Raw<'_>, session: &mut Connection) -> Result<bool, Failu
     Ok(has_spoken)
 }
 
-/// Whether the other side does not speak TLS; its bytes are dropped then.
+/// Whether the other side does not speak TLS. If so, discards its input.
 async fn is_foreign(raw: Raw<'_>, early: &[u8]) -> Result<bool, Failure> {
     if raw.outer.is_some() {
-        // A socket under another encryption cannot be peeked at.
+        // A tunnelled stream cannot be peeked at.
         return Ok(false);
     }
     let stream = raw.stream;
@@ -105,12 +105,12 @@ async fn is_foreign(raw: Raw<'_>, early: &[u8]) -> Result<bool, Failure> {
     if RECORDS.contains(&first[0]) {
         return Ok(false);
     }
-    // A socket that is closed with bytes unread ends by a reset.
+    // Closing a socket with unread input would send a reset.
     let _anything = stream.try_read(&mut [0; 4096]);
     Ok(true)
 }
 
-/// Does the handshake of `session`, whose other side has sent `early` already.
+/// Performs the handshake of `session`, starting with the already read bytes `buffered`.
 pub(super) async fn shake(
     mut raw: Raw<'_>,
     session: &mut Connection,

@@ -18,32 +18,32 @@ use super::{Certificates, files, peer, provider};
 use crate::clock;
 use crate::ocsp::peer::Guard;
 
-/// Certificates, keys and authorities of a `tls` block, as rustls configurations.
+/// The certificates, keys and CAs of a `tls` block, as rustls configurations.
 #[derive(Debug)]
 pub(crate) struct Material {
     pub(super) server: Arc<ServerConfig>,
-    /// For monitoring, which asks for no client certificate.
+    /// For the monitoring listener, which requests no client certificate.
     pub(crate) monitoring: Arc<ServerConfig>,
-    /// For servers that are connected to.
+    /// For outbound connections.
     pub(super) client: Option<Arc<ClientConfig>>,
-    /// The same for the HTTP client; its verifier also checks the pins.
+    /// For the HTTP client; its verifier also checks the pins.
     pub(crate) http: Option<ClientConfig>,
     /// When the server's certificate expires, seconds since 1970.
     pub(crate) expires: Option<i64>,
-    /// Faults that will trouble clients although the files can be used.
+    /// Problems that do not prevent loading, but may make clients reject the certificate.
     pub(super) doubts: Vec<String>,
-    /// Authorities whose certificates are accepted, where any are asked for.
+    /// Trusted CAs, if verification is on or `ca_file` is set.
     pub(super) authorities: Option<Arc<Authorities>>,
     /// Certificates of this server.
     pub(crate) certificates: Arc<Certificates>,
-    /// Checks that certificates of others are not revoked, where that is asked for.
+    /// Checks the other side's certificates for revocation, if configured.
     pub(crate) guard: OnceLock<Guard>,
     /// Hash of the files, taken before they were loaded so that no change is missed.
     pub(super) fingerprint: Fingerprint,
 }
 
 impl Material {
-    /// Reads the files of `tls`. Connections between servers always ask for a certificate.
+    /// Loads the files of `tls`. Connections between servers always require a certificate.
     pub(super) fn load(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
         let fingerprint = fingerprint(tls);
         let provider = Arc::new(provider(tls));
@@ -59,7 +59,7 @@ impl Material {
             keys.push(key.map_err(|text| format!("error parsing X509 certificate/key pair{which}: {text}"))?);
         }
         let verifies = tls.verify || is_for_servers;
-        // A file that is named must be right, whether it is needed or not.
+        // A configured `ca_file` must be valid even if it is not needed.
         let authorities = if verifies || tls.ca_file.is_some() {
             Some(Arc::new(Authorities::new(tls.ca_file.as_deref(), &provider)?))
         } else {
@@ -103,7 +103,7 @@ impl Material {
         })
     }
 
-    /// Certificates of all authorities that are accepted.
+    /// All trusted CA certificates.
     pub(crate) fn known(&self) -> &[CertificateDer<'static>] {
         self.authorities.as_deref().map_or(&[][..], Authorities::known)
     }

@@ -1,5 +1,5 @@
-//! TLS of clients, monitoring and routes: what a `tls` block asks for, made ready for rustls. The bytes of a connection go
-//! through `conn/io/tls.rs`.
+//! TLS for all listeners and outbound connections: loads `tls` blocks and performs handshakes. After the handshake,
+//! traffic goes through `conn/io/tls.rs`.
 
 mod alert;
 mod failure;
@@ -42,45 +42,42 @@ use trust::Authorities;
 
 use crate::gateway;
 
-/// A `tls` block, ready for use.
+/// A loaded `tls` block.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
-    /// As configured.
     pub(crate) options: Tls,
     material: ArcSwap<Material>,
     changes: Mutex<renewal::Changes>,
 }
 
-/// TLS of clients, if any, and remarks about its settings.
+/// The TLS settings of the client listeners: NATS, MQTT and WebSocket.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    /// As configured.
+    /// The configured options.
     pub(crate) encryption: Encryption,
-    /// Ready for use.
+    /// For NATS clients.
     pub(crate) endpoint: Option<Endpoint>,
-    /// For clients that speak MQTT.
+    /// For MQTT clients.
     pub(crate) mqtt: Option<Endpoint>,
-    /// The port for WebSocket clients, if there is one.
+    /// The WebSocket listener, if configured.
     pub(crate) websocket: Option<WebSocketPort>,
 }
 
 /// A `websocket` block with its TLS.
 #[derive(Debug)]
 pub(crate) struct WebSocketPort {
-    /// As configured.
     pub(crate) options: WebSocket,
-    /// TLS of its clients, if any.
+    /// TLS settings for WebSocket clients.
     pub(crate) clients: Arc<Clients>,
 }
 
 impl WebSocketPort {
-    /// Its TLS, if it has any.
     pub(crate) fn endpoint(&self) -> Option<&Endpoint> {
         self.clients.endpoint.as_ref()
     }
 }
 
-/// All that a configuration says about TLS.
+/// All `tls` blocks of a configuration, loaded.
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
     /// For clients.
@@ -89,17 +86,17 @@ pub(crate) struct Loaded {
     pub(crate) routes: Option<Endpoint>,
     /// For an account server.
     pub(crate) resolver: Option<Arc<Endpoint>>,
-    /// For other clusters.
+    /// For gateways.
     pub(crate) gateways: gateway::Encryption,
     /// For leaf nodes.
     pub(crate) leafnodes: Option<Endpoint>,
 }
 
 impl Loaded {
-    /// Reads the files that `settings` name.
+    /// Loads the files that `settings` name.
     ///
     /// # Errors
-    /// Which block is wrong and why.
+    /// A block cannot be loaded; the text names the block and the cause.
     pub(crate) fn new(settings: &Settings) -> Result<Self, String> {
         let load = |tls: &Option<Tls>, is_for_servers| {
             let endpoint = tls.as_ref().map(|tls| {
@@ -152,12 +149,12 @@ impl Loaded {
         })
     }
 
-    /// Logs what will trouble clients although the files can be used.
+    /// Logs certificate problems that may make clients reject the server.
     pub(crate) fn warn(&self) {
         self.endpoints().iter().for_each(|(_, endpoint)| endpoint.warn());
     }
 
-    /// TLS of all ports, with nats-server's names for who connects there.
+    /// The endpoints of all listeners and gateway remotes, with nats-server's name for the kind of connection.
     pub(crate) fn endpoints(&self) -> Vec<(&'static str, &Endpoint)> {
         let clients = &self.clients;
         let websocket = clients.websocket.as_ref().and_then(WebSocketPort::endpoint);
@@ -180,7 +177,7 @@ impl Loaded {
     }
 }
 
-/// The server's certificates: the first that suits is shown.
+/// The server's certificates. The first one that suits the other side is presented.
 #[derive(Debug)]
 pub(crate) struct Certificates {
     keys: ArcSwap<Vec<Arc<CertifiedKey>>>,
@@ -188,24 +185,24 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    /// Whether new connections get other certificates by now.
+    /// Whether a reload or renewal has replaced these certificates.
     pub(crate) fn is_replaced(&self) -> bool {
         self.is_replaced.load(Ordering::Relaxed)
     }
 
-    /// The certificate that most clients are shown.
+    /// The first certificate, which is the default.
     pub(crate) fn first(&self) -> Option<CertificateDer<'static>> {
         self.keys.load().first()?.cert.first().cloned()
     }
 
-    /// Certificates of its issuers that are shown with it.
+    /// The intermediates that are presented with the first certificate.
     pub(crate) fn issuers(&self) -> Vec<CertificateDer<'static>> {
         let keys = self.keys.load();
         let chain = keys.first().map_or(&[][..], |key| &key.cert);
         chain.iter().skip(1).cloned().collect()
     }
 
-    /// Shows `status` with the first certificate from now on.
+    /// Staples the OCSP response `status` to the first certificate.
     pub(crate) fn staple(&self, status: Option<Vec<u8>>) {
         let mut keys = self.keys.load().to_vec();
         if let Some(first) = keys.first_mut() {
@@ -216,7 +213,7 @@ impl Certificates {
         self.keys.store(Arc::new(keys));
     }
 
-    /// Whether the first certificate is shown with its status.
+    /// Whether the first certificate has an OCSP staple.
     pub(crate) fn has_status(&self) -> bool {
         self.keys.load().first().is_some_and(|key| key.ocsp.is_some())
     }
@@ -252,7 +249,8 @@ impl ResolvesClientCert for Certificates {
     }
 }
 
-/// The wanted part of rustls's abilities. 128-bit AES comes first, as in Go: it is the fastest.
+/// The crypto provider, restricted to the configured cipher suites and curves. AES-128 comes first, as in Go, since it
+/// is the fastest.
 fn provider(tls: &Tls) -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
     let name = |suite: &rustls::SupportedCipherSuite| suite.suite().as_str().unwrap_or_default();
@@ -281,14 +279,14 @@ fn provider(tls: &Tls) -> CryptoProvider {
     provider
 }
 
-/// Whether `pinned_certs` admit the certificate of `peer`. An empty set admits all.
+/// Whether `pinned_certs` allow the certificate of `peer`. An empty set allows all.
 pub(crate) fn passes_pins(pinned: &BTreeSet<String>, peer: Option<&Peer>) -> bool {
     let shown = peer.and_then(|peer| peer.shown.first());
     pinned.is_empty() || shown.is_some_and(|shown| pinned.contains(&shown.key))
 }
 
 impl Endpoint {
-    /// Reads the files of `tls`. Connections between servers always ask for a certificate.
+    /// Loads the files of `tls`. Connections between servers always require a certificate.
     fn new(tls: &Tls, is_for_servers: bool) -> Result<Self, String> {
         Ok(Self {
             options: tls.clone(),
@@ -297,15 +295,15 @@ impl Endpoint {
         })
     }
 
-    /// The certificates, keys and authorities in force.
+    /// The current certificates, keys and CAs.
     pub(crate) fn material(&self) -> Arc<Material> {
         self.material.load_full()
     }
 
-    /// For a leaf node that connects to its hub.
+    /// Loads `tls` for outbound connections, such as from a leaf node to its hub.
     ///
     /// # Errors
-    /// Which file cannot be used and why.
+    /// A file cannot be used; the text names the file and the cause.
     pub(crate) fn of_client(tls: &Tls) -> Result<Self, String> {
         Self::new(tls, true)
     }
@@ -321,15 +319,15 @@ impl Endpoint {
         Duration::from_nanos(self.options.timeout_ns())
     }
 
-    /// Whether `peer` has one of the certificates that are pinned, if any are.
+    /// Whether `pinned_certs` allow the certificate of `peer`.
     pub(crate) fn accepts(&self, peer: Option<&Peer>) -> bool {
         passes_pins(&self.options.pinned, peer)
     }
 
-    /// Checks that the certificates which the other side of `session` has shown are not revoked, if that is configured.
+    /// Checks the `presented` certificates for revocation, if that is configured.
     ///
     /// # Errors
-    /// They are, or may be.
+    /// A certificate is revoked, or its status is unknown.
     async fn check_status(
         &self,
         shown: Option<&[CertificateDer<'static>]>,
@@ -338,7 +336,8 @@ impl Endpoint {
         let material = self.material();
         match material.guard.get() {
             Some(guard) => {
-                // The verified chain counts: a peer may also show a copy of a revoked issuer that names no responder.
+                // Check the verified chain, since the other side could also present a copy of a revoked issuer that
+                // names no responder.
                 let known = material.authorities.as_ref().zip(shown);
                 let chain = known.and_then(|(authorities, shown)| authorities.chain(shown, is_server));
                 guard.check(&chain.unwrap_or_default(), is_server).await
@@ -348,7 +347,7 @@ impl Endpoint {
         }
     }
 
-    /// The shown certificates, with that of the authority behind them if `ca_file` has it.
+    /// The `presented` certificates, followed by their CA certificate if `ca_file` has it.
     pub(crate) fn chain(&self, mut shown: Vec<CertificateDer<'static>>) -> Vec<CertificateDer<'static>> {
         let material = self.material();
         let own = material.authorities.as_deref().map_or(&[][..], Authorities::own);
@@ -357,17 +356,17 @@ impl Endpoint {
         shown
     }
 
-    /// Does the handshake as the server. The other side has sent `early` already.
+    /// Performs the handshake as the server, starting with the already read bytes `buffered`.
     ///
     /// # Errors
-    /// [`Failure`]; the connection is of no use then.
+    /// The handshake failed, and the connection must be closed.
     pub(crate) async fn accept(&self, stream: &TcpStream, early: &[u8]) -> Result<Session, Failure> {
         let session = ServerConnection::new(Arc::clone(&self.material().server));
         self.shake(stream.into(), session.map(Connection::from), early)
             .await
     }
 
-    /// Does the handshake as the client of `host`.
+    /// Performs the handshake as a client of `host`.
     ///
     /// # Errors
     /// As [`Self::accept`].
@@ -375,7 +374,7 @@ impl Endpoint {
         self.connect_by(stream.into(), host).await
     }
 
-    /// The same by `raw`, which may lead through a proxy.
+    /// Like [`Self::connect`], over `raw`, which may be tunnelled through a proxy.
     ///
     /// # Errors
     /// As [`Self::accept`].
@@ -411,7 +410,7 @@ impl Endpoint {
         let checked = self.check_status(session.peer_certificates(), is_server).await;
         if let Err(text) = checked {
             if let Some(record) = alert::bad_certificate(session) {
-                // The connection ends whether or not the socket takes it.
+                // Best effort: the connection is closed either way.
                 let _sent = raw.write(&record);
             }
             return Err(Failure::Revoked { text });
@@ -423,12 +422,11 @@ impl Endpoint {
     }
 }
 
-/// A connection after its handshake.
+/// An established TLS session.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Its keys and buffers.
     pub(crate) connection: Connection,
-    /// Certificate of the client, if it showed one.
+    /// The other side's certificates, if it presented any.
     pub(crate) peer: Option<Peer>,
 }
 

@@ -1,4 +1,4 @@
-//! The certificate that the other side has shown: its names, and how monitoring shows it.
+//! The certificates that the other side presented: their names, and their summary for monitoring.
 
 use std::cell::Cell;
 
@@ -11,16 +11,16 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate, X509Name};
 
 thread_local! {
-    /// SHA-256 of the certificate that was refused last on this thread.
+    /// SHA-256 of the certificate that was last rejected on this thread.
     static REFUSED: Cell<Option<[u8; 32]>> = const { Cell::new(None) };
 }
 
-/// Notes a refused certificate for the driver of the handshake on this thread: rustls does not tell which one it was.
+/// Records a rejected certificate for the handshake on this thread, since rustls does not report which one it was.
 pub(super) fn note_refused(certificate: &CertificateDer<'_>) {
     REFUSED.set(Some(Sha256::digest(certificate).into()));
 }
 
-/// The fingerprint of the certificate that was refused since the last call on this thread.
+/// Returns the fingerprint of the certificate rejected on this thread since the last call.
 pub(super) fn take_refused() -> Option<String> {
     REFUSED.take().map(|digest| HEXLOWER.encode(&digest))
 }
@@ -28,25 +28,24 @@ pub(super) fn take_refused() -> Option<String> {
 /// A certificate as `/connz` shows it.
 #[derive(Debug)]
 pub(crate) struct CertificateSummary {
-    /// Its subject.
     pub(crate) subject: String,
-    /// SHA-256 of its public key.
+    /// SHA-256 of the public key.
     pub(crate) key: String,
-    /// SHA-256 of the whole.
+    /// SHA-256 of the certificate.
     pub(crate) certificate: String,
 }
 
 /// Certificates of the other side.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    /// Names in its own.
+    /// The names in the leaf certificate.
     pub(crate) names: CertificateNames,
     /// The certificate chain that the other side sent.
     pub(crate) shown: Vec<CertificateSummary>,
 }
 
 impl Peer {
-    /// Reads the certificates; none where there are none.
+    /// Parses the certificates. Returns `None` if there are none, or the first is malformed.
     pub(super) fn new(certificates: &[CertificateDer<'_>]) -> Option<Self> {
         // Only the first is verified, so no later one may take its place.
         let shown = certificates.iter().map_while(|der| {
@@ -114,7 +113,7 @@ pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<i64> {
     Some(certificate.validity().not_after.timestamp())
 }
 
-/// The certificate among `known` that has issued `certificate`, which has not issued itself.
+/// The issuer of `certificate` among `known`; `None` if it is self-signed.
 pub(super) fn issuer<'a>(
     certificate: &CertificateDer<'_>,
     known: &'a [CertificateDer<'static>],

@@ -1,22 +1,21 @@
-//! PEM files: their blocks, and the reason why a file has none. Never shows the content of a block.
+//! Parses PEM files, and explains why a file has no block. Errors never include the content of a block.
 
 use data_encoding::BASE64;
 use rustls::pki_types::CertificateDer;
 
 /// A block between `-----BEGIN …-----` and `-----END …-----`.
 pub(super) struct Block {
-    /// Its name, such as `CERTIFICATE`.
+    /// The label, such as `CERTIFICATE`.
     pub(super) kind: String,
-    /// Whether a password protects it, in the old form.
+    /// Whether the block is encrypted in the legacy `Proc-Type` format.
     pub(super) is_encrypted: bool,
-    /// Its content.
     pub(super) der: Vec<u8>,
 }
 
-/// Characters of a line in a block.
+/// Characters per line of base64.
 const LINE: usize = 64;
 
-/// Each of `certificates` as a file has it.
+/// Encodes each of `certificates` as PEM.
 pub(crate) fn texts(certificates: &[CertificateDer<'_>]) -> Vec<String> {
     let text = |der: &CertificateDer<'_>| {
         let letters = BASE64.encode(der);
@@ -37,7 +36,7 @@ fn marker<'a>(line: &'a str, word: &str) -> Option<&'a str> {
         .map(str::trim_ascii)
 }
 
-/// All blocks of a file that are whole.
+/// All complete blocks of a file.
 pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
     let text = String::from_utf8_lossy(file);
     let mut blocks = Vec::new();
@@ -69,7 +68,7 @@ pub(super) fn blocks(file: &[u8]) -> Vec<Block> {
     blocks
 }
 
-/// Whether `file` has a block that is cut off or damaged.
+/// Whether `file` has a truncated or corrupt block.
 pub(super) fn is_incomplete(file: &[u8]) -> bool {
     let text = String::from_utf8_lossy(file);
     let begun = text
@@ -78,11 +77,11 @@ pub(super) fn is_incomplete(file: &[u8]) -> bool {
     begun.count() != blocks(file).len()
 }
 
-/// Reason why `path` holds no block, for people: mostly the form of the file is wrong.
+/// Explains why `path` holds no PEM block; usually the file has another format.
 pub(super) fn why_none(path: &str, file: &[u8]) -> String {
     match file {
         [] => format!("{path} is empty"),
-        // A sequence of ASN.1.
+        // An ASN.1 sequence.
         [0x30, ..] if !file.is_ascii() => {
             format!("{path} is in DER form: `openssl` writes PEM with `-inform der -in {path} -out NEW.pem`")
         }

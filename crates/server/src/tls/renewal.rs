@@ -84,10 +84,10 @@ impl Remotes {
     }
 }
 
-/// The TLS of a leaf node remote, loaded at its first use and renewed from then on.
+/// Returns the TLS endpoint of a leaf node remote, which is loaded on first use and renewed from then on.
 ///
 /// # Errors
-/// Which file cannot be used and why.
+/// A file cannot be used; the text names the file and the cause.
 pub(crate) fn remote(server: &Arc<Server>, tls: &Tls) -> Result<Arc<Endpoint>, String> {
     let mut remotes = server.remote_tls.0.lock();
     if let Some(known) = remotes.iter().find(|known| known.options == *tls) {
@@ -111,7 +111,7 @@ pub(crate) fn start(server: &Arc<Server>) {
     });
 }
 
-/// The use of a block, which decides about OCSP.
+/// What a block is used for, which determines its OCSP handling.
 #[derive(Debug, Clone, Copy)]
 enum Role {
     /// With nats-server's name for the kind of connection.
@@ -179,7 +179,7 @@ async fn poll(server: &Arc<Server>, role: Role, endpoint: &Endpoint) {
 /// Loads the files, unless they change meanwhile.
 fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option<Endpoint>, String> {
     for path in paths(tls) {
-        // A start skips such a block, but here it would drop an authority or issuer that is in use.
+        // At start-up such a block is skipped, but here that would drop a CA or intermediate that is in use.
         if pem::is_incomplete(&read_regular(path)?) {
             return Err(format!("{path} has an incomplete PEM block"));
         }
@@ -188,7 +188,7 @@ fn load(tls: &Tls, is_for_servers: bool, expected: Fingerprint) -> Result<Option
     Ok((fresh.material().fingerprint == expected && fingerprint(tls) == expected).then_some(fresh))
 }
 
-/// Returns whether the files are in force now.
+/// Loads and applies the changed files. Returns `false` if they changed again while loading.
 async fn renew(
     server: &Arc<Server>,
     role: Role,

@@ -1,4 +1,4 @@
-//! TLS of connections between servers that carry HTTP, and are read and written as streams.
+//! TLS as a `tokio-rustls` stream, for connections between servers that carry HTTP.
 
 use std::io;
 use std::sync::Arc;
@@ -15,17 +15,17 @@ fn late(_: tokio::time::error::Elapsed) -> io::Error {
 }
 
 impl Endpoint {
-    /// Does the handshake with a server that has connected.
+    /// Performs the handshake for an inbound connection.
     ///
     /// # Errors
-    /// When it fails, takes too long, or shows a certificate that is not among those pinned.
+    /// The handshake fails or times out, or the certificate is not pinned or is revoked.
     pub(crate) async fn accept_stream(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let acceptor = TlsAcceptor::from(Arc::clone(&self.material().server));
         let done = timeout(self.timeout(), acceptor.accept(stream)).await;
         self.admit(done.map_err(late)??.into()).await
     }
 
-    /// The same with a server that was connected to as `host`.
+    /// Performs the handshake for an outbound connection to `host`.
     ///
     /// # Errors
     /// As [`Self::accept_stream`].

@@ -1,4 +1,4 @@
-//! `connection_rate_limit`: so many handshakes in a second, as nats-server counts them, and a line in the log about the rest.
+//! `connection_rate_limit`: limits TLS handshakes per second like nats-server, and logs the number of rejected ones.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ struct Counts {
 pub(crate) struct Throttle(Arc<Mutex<Counts>>);
 
 impl Throttle {
-    /// Whether one more is within `limit`.
+    /// Counts a handshake, and returns whether it is within `limit`.
     pub(crate) fn allows(&self, limit: u64) -> bool {
         if limit == 0 {
             return true;

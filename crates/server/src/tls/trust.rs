@@ -1,4 +1,5 @@
-//! Loads the trusted certificates of a `tls` block, and notes refused ones for the log. The rules are in `natterjack-tls`.
+//! Loads the trusted CAs of a `tls` block, and records rejected certificates for the log. Verification is in
+//! `natterjack-tls`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +18,12 @@ use super::peer::{Peer, note_refused};
 #[derive(Debug)]
 pub(super) struct Authorities {
     verifier: Verifier,
-    /// Whether they are the system's authorities.
+    /// Whether these are the system's root certificates.
     is_system: bool,
 }
 
 impl Authorities {
-    /// Loads `ca_file`, or the system's authorities without one.
+    /// Loads `ca_file`, or the system's root certificates without one.
     pub(super) fn new(ca_file: Option<&str>, provider: &CryptoProvider) -> Result<Self, String> {
         let certificates = match ca_file {
             Some(path) => super::files::authorities(path)?,
@@ -30,7 +31,7 @@ impl Authorities {
         };
         let mut verifier = Verifier::new(provider);
         for certificate in certificates {
-            // As on nats-server, an unusable certificate does not spoil the rest of the file.
+            // As in nats-server, an unusable certificate is skipped.
             drop(verifier.trust(certificate));
         }
         if verifier.trusted().is_empty() {
@@ -57,7 +58,7 @@ impl Authorities {
         self.verifier.trusted()
     }
 
-    /// The valid chain from the first of `shown` to a trusted certificate, if there is one.
+    /// The valid chain from the first of `presented` to a trusted certificate, if there is one.
     pub(super) fn chain(
         &self,
         shown: &[CertificateDer<'_>],

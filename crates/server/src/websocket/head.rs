@@ -25,7 +25,7 @@ pub(super) struct Head {
     borrowed: Vec<OwnedSemaphorePermit>,
     /// Length of `input` before the last read.
     searched: usize,
-    /// Whether the limit or the budget left no room for the last read.
+    /// Whether the last read exceeded the limit or the budget.
     is_cut: bool,
 }
 

@@ -1,5 +1,6 @@
-//! Compressed connections between servers: S2 streams as nats-server writes and reads them. A write is compressed and
-//! accepted whole or not at all, as with TLS. Never waits.
+//! S2 stream compression for connections between servers, compatible with nats-server. Non-blocking. As with TLS, a
+//! write is reported only once all of its compressed bytes are sent, so a blocked write must be retried with the same
+//! bytes.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -7,43 +8,42 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use bytes::{Buf as _, BufMut, BytesMut};
 use parking_lot::Mutex;
 
-/// Begins each stream; several may follow each other on a connection.
+/// Starts each stream; several streams may follow each other on a connection.
 const STREAM: [u8; 10] = *b"\xff\x06\x00\x00S2sTwO";
-/// Bytes before the content of a chunk.
+/// Size of a chunk header.
 const HEAD: usize = 4;
-/// Bytes of the checksum before the data in a chunk.
+/// Size of the checksum that precedes a chunk's data.
 const SUM: usize = 4;
-/// Kinds of chunks. Those from `SKIPPED` on need not be understood.
+/// Chunk types. Those from `SKIPPABLE_MIN` upwards may be skipped.
 const COMPRESSED: u8 = 0;
 const PLAIN: u8 = 1;
 const SKIPPED: u8 = 0x80;
-/// Data of one chunk that is written, bytes.
+/// Maximum uncompressed size of a written chunk.
 const BLOCK: usize = 256 * 1024;
-/// Data of one chunk that is read at most, bytes: the format has no larger ones.
+/// Maximum uncompressed size of a chunk that the format allows.
 const BLOCK_MAX: usize = 4 << 20;
-/// Shorter data is not compressed, bytes.
+/// Shorter blocks are not compressed.
 const WORTH: usize = 32;
-/// One read asks for this much at most, bytes.
+/// Buffer space reserved for one read.
 const READ: usize = 64 * 1024;
 
-/// How hard to compress.
+/// Compression level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Level {
-    /// Not at all, in the same form.
+    /// S2 framing without compression.
     Uncompressed,
-    /// Quickly.
     Fast,
-    /// Smaller, in about twice the time.
+    /// Smaller output, in about twice the time.
     Better,
-    /// As small as it gets.
+    /// Smallest output.
     Best,
 }
 
 impl Level {
     const ALL: [Self; 4] = [Self::Uncompressed, Self::Fast, Self::Better, Self::Best];
 
-    /// Its name, as nats-server has it.
+    /// The level's name in nats-server.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Uncompressed => "s2_uncompressed",
@@ -65,7 +65,7 @@ impl Level {
     }
 }
 
-/// The checksum of a block, masked as the format has it. With the processor's own instruction it takes next to no time.
+/// The masked CRC-32C of a block, as the format defines it. Hardware-accelerated, so its cost is negligible.
 pub(crate) fn checksum(block: &[u8]) -> u32 {
     crc32c::crc32c(block).rotate_right(15).wrapping_add(0xa282_ead8)
 }
@@ -92,7 +92,8 @@ fn corrupt(what: &'static str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("s2: {what}"))
 }
 
-/// Unpacks whole chunks from `input` until `out` holds `enough` bytes. A chunk of a few bytes can hold megabytes.
+/// Decompresses complete chunks from `input` until `out` holds `limit` bytes. The limit is needed because a chunk of a
+/// few bytes can expand to megabytes.
 fn decode(input: &mut BytesMut, out: &mut BytesMut, enough: usize) -> io::Result<()> {
     while out.len() < enough
         && let Some(head) = input.first_chunk::<HEAD>()
@@ -133,20 +134,20 @@ fn decode(input: &mut BytesMut, out: &mut BytesMut, enough: usize) -> io::Result
     Ok(())
 }
 
-/// Compressed bytes that the socket has not taken.
+/// Compressed output that is not yet written to the socket.
 #[derive(Debug, Default)]
 struct Outgoing {
     bytes: Vec<u8>,
     sent: usize,
-    /// Compressed bytes whose write returned `WouldBlock`; it comes again with the same bytes.
+    /// Input bytes that were compressed, but whose write returned `WouldBlock`. Reported when the caller retries.
     owed: usize,
 }
 
 #[derive(Debug, Default)]
 struct Incoming {
-    /// Chunks that are not unpacked yet.
+    /// Chunks that are not decompressed yet.
     packed: BytesMut,
-    /// Bytes that nobody has read yet.
+    /// Decompressed bytes that are not read yet.
     ready: BytesMut,
 }
 
@@ -156,7 +157,7 @@ pub(crate) struct S2 {
     level: AtomicU8,
     outgoing: Mutex<Outgoing>,
     incoming: Mutex<Incoming>,
-    /// Whether more may be read although nothing comes from the socket.
+    /// Whether a read may return data even if the socket is not readable.
     has_more: AtomicBool,
 }
 
@@ -179,18 +180,18 @@ impl S2 {
         Level::ALL.get(at).copied().unwrap_or(Level::Fast)
     }
 
-    /// Bytes that were read from the socket before the connection was compressed.
+    /// Adds input that was read from the socket before compression was enabled.
     pub(super) fn unread(&self, bytes: &[u8]) {
         self.incoming.lock().packed.extend_from_slice(bytes);
         self.has_more.store(!bytes.is_empty(), Ordering::Relaxed);
     }
 
-    /// Whether more may be read although nothing comes from the socket.
+    /// Whether a read may return data even if the socket is not readable.
     pub(super) fn has_more(&self) -> bool {
         self.has_more.load(Ordering::Relaxed)
     }
 
-    /// Reads what there is, until `into` is full. `read` asks the socket.
+    /// Decompresses available input until `into` is full. `read` reads from the socket.
     pub(super) fn read(
         &self,
         into: &mut impl BufMut,
@@ -214,7 +215,7 @@ impl S2 {
         Ok(some.len())
     }
 
-    /// Writes as much of `slices` as goes out at once. `write` gives bytes to the socket.
+    /// Compresses and writes up to one block of `slices`. `write` writes to the socket.
     pub(super) fn write(
         &self,
         slices: &[IoSlice<'_>],
@@ -250,10 +251,11 @@ impl Outgoing {
     }
 }
 
-/// Entry point for fuzzers: reads `input` as an S2 stream, whole and a byte at a time, then compresses it and reads that back.
+/// Entry point for fuzzers: decodes `input` as an S2 stream, at once and byte by byte, then checks that it survives a
+/// compression round trip.
 ///
 /// # Panics
-/// When the outcomes disagree: that is the finding.
+/// If the results differ, which indicates a bug.
 #[cfg(any(fuzzing, test, feature = "fuzz"))]
 pub fn fuzz_s2(input: &[u8]) {
     let run = |stream: &[u8], size: usize, enough: usize| {

@@ -13,8 +13,8 @@ use super::gone;
 use super::tls::Tls;
 use crate::conn::Conn;
 
-/// The bytes of a plain or encrypted TCP connection. A write that is pending must be repeated with the same bytes first, because
-/// TLS has already taken them.
+/// A plain or TLS connection as a byte stream. A pending write must be retried with the same bytes, because TLS has
+/// already encrypted them.
 #[derive(Debug)]
 pub(crate) struct ByteStream {
     conn: Arc<Conn>,

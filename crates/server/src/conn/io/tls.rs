@@ -1,5 +1,6 @@
-//! Bytes of an encrypted connection: reads decrypt into the caller's buffer, writes encrypt and go out at once or not at all.
-//! Any task may write while the connection's own reads. Never waits.
+//! The TLS layer of a connection. Reads decrypt into the caller's buffer. A write is reported only once all of its
+//! records are sent, so a blocked write must be retried with the same bytes. Non-blocking; any task may write while the
+//! connection's task reads.
 
 use std::cell::RefCell;
 use std::io::{self, BufRead as _, ErrorKind, IoSlice, Read as _, Write as _};
@@ -13,41 +14,38 @@ use rustls::pki_types::CertificateDer;
 use super::gone;
 use crate::tls::{Peer, Raw, Session};
 
-/// One read asks the kernel for this much at most: rustls by itself asks for 4 KiB each time.
+/// Maximum size of one socket read. rustls on its own would read only 4 KiB at a time.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// So often the kernel is asked in a row: records may be empty, and a client could send nothing else.
+/// Maximum number of consecutive socket reads: records may be empty, and a client could send only those.
 const READS_MAX: u32 = 4;
 
 thread_local! {
     static ENCRYPTED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-    /// The same for encryption within that of a proxy: both are read at once.
+    /// A second buffer for TLS tunnelled through a TLS proxy, where both layers read at the same time.
     static INNER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 #[derive(Debug)]
 struct State {
     connection: Connection,
-    /// Encrypted bytes that were read when there was no room for more.
+    /// Ciphertext that was read but did not fit into the caller's buffer.
     ahead: Vec<u8>,
-    /// Bytes that were encrypted and that the socket has not taken: their writer got `WouldBlock`, and comes again
-    /// with the same bytes.
+    /// Plaintext bytes that were encrypted, but whose write returned `WouldBlock`. Reported when the caller retries.
     owed: usize,
 }
 
-/// The encryption of a connection, and what was agreed on.
+/// A connection's TLS session and its negotiated parameters.
 #[derive(Debug)]
 pub(crate) struct Tls {
-    /// None once the connection has ended: monitoring remembers it, but its buffers and keys go.
+    /// `None` once closed: monitoring keeps the connection, but its buffers and keys are freed.
     state: Mutex<Option<State>>,
-    /// Whether more may be read although nothing comes from the socket.
+    /// Whether a read may return data even if the socket is not readable.
     has_more: AtomicBool,
-    /// The version of TLS.
     pub(crate) version: &'static str,
-    /// The cipher suite.
     pub(crate) cipher: String,
     /// Whether the handshake came before INFO.
     pub(crate) is_first: bool,
-    /// Certificate of the client, if it showed one.
+    /// The other side's certificates, if it presented any.
     pub(crate) peer: Option<Peer>,
 }
 
@@ -69,7 +67,7 @@ impl Tls {
         }
     }
 
-    /// Certificates that the other side has shown, its own first.
+    /// The certificate chain that the other side presented, leaf first.
     pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
         let state = self.state.lock();
         let shown = state
@@ -81,12 +79,12 @@ impl Tls {
             .collect()
     }
 
-    /// Whether more may be read although nothing comes from the socket.
+    /// Whether a read may return data even if the socket is not readable.
     pub(crate) fn has_more(&self) -> bool {
         self.has_more.load(Ordering::Relaxed)
     }
 
-    /// Reads what there is, until `into` is full.
+    /// Decrypts available input until `into` is full.
     pub(crate) fn read(&self, raw: Raw<'_>, into: &mut impl BufMut) -> io::Result<usize> {
         let mut state = self.state.lock();
         let state = state.as_mut().ok_or_else(gone)?;
@@ -99,13 +97,13 @@ impl Tls {
         let read = room - into.remaining_mut();
         self.has_more.store(!into.has_remaining_mut(), Ordering::Relaxed);
         match outcome {
-            // The next read meets the same error again.
+            // The next read returns the same error.
             Err(_) if read > 0 => Ok(read),
             outcome => outcome.map(|()| read),
         }
     }
 
-    /// Writes as much of `slices` as goes out at once.
+    /// Writes as much of `slices` as possible without blocking.
     pub(crate) fn write(&self, raw: Raw<'_>, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let mut state = self.state.lock();
         let state = state.as_mut().ok_or_else(gone)?;
@@ -117,7 +115,7 @@ impl Tls {
         Ok(std::mem::take(&mut state.owed))
     }
 
-    /// Says that nothing more comes, and forgets the keys.
+    /// Sends `close_notify` and drops the keys.
     pub(super) fn end(&self, raw: Raw<'_>) {
         if let Some(mut state) = self.state.lock().take() {
             state.connection.send_close_notify();
@@ -127,7 +125,7 @@ impl Tls {
 }
 
 impl State {
-    /// Hands encrypted bytes to the socket until none are left.
+    /// Writes all pending records to the socket.
     fn push(&mut self, mut raw: Raw<'_>) -> io::Result<()> {
         while self.connection.wants_write() {
             self.connection.write_tls(&mut raw)?;
@@ -135,7 +133,7 @@ impl State {
         Ok(())
     }
 
-    /// Moves what is decrypted to `into`; `false` when the other side has closed and nothing is left.
+    /// Moves plaintext to `into`. Returns `false` if the other side has closed and nothing is left.
     fn take(&mut self, into: &mut impl BufMut) -> io::Result<bool> {
         let mut reader = self.connection.reader();
         while into.has_remaining_mut() {
@@ -146,7 +144,7 @@ impl State {
                     into.put_slice(&chunk[..n]);
                     n
                 }
-                // The other side closed without an alert, as many do.
+                // The other side closed without `close_notify`, which is common.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(false),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(true),
                 Err(error) => return Err(error),
@@ -156,7 +154,7 @@ impl State {
         Ok(true)
     }
 
-    /// Decrypts into `into` by way of `buffer`, until it is full or nothing more is there.
+    /// Reads ciphertext into `buffer` and decrypts it, until `into` is full or no input is left.
     fn read(&mut self, mut raw: Raw<'_>, buffer: &mut [u8], into: &mut impl BufMut) -> io::Result<()> {
         let mut end = self.ahead.len();
         buffer[..end].copy_from_slice(&self.ahead);
@@ -169,13 +167,14 @@ impl State {
                 self.ahead = buffer[at..end].to_vec();
                 return Ok(());
             }
-            // After a short read the socket is empty; where that gave only a part of a record, it says so itself.
+            // A short read means the socket is empty. If it yielded only a partial record, read again to get
+            // `WouldBlock`.
             let has_read = into.remaining_mut() < room;
             if !is_open || (at == end && is_last && has_read) {
                 return Ok(());
             }
             if at == end {
-                // The socket still has more, and says so again once others had their turn.
+                // Stop so that other tasks can run; the socket stays readable.
                 match reads {
                     READS_MAX if has_read => return Ok(()),
                     READS_MAX => return Err(ErrorKind::WouldBlock.into()),
@@ -193,7 +192,7 @@ impl State {
                 return Err(io::Error::new(ErrorKind::InvalidData, error));
             }
             if self.connection.wants_write() {
-                // An answer to a change of keys: what does not fit goes out before the next message.
+                // The reply to a key update. Whatever does not fit into the socket is sent before the next message.
                 let _later = self.push(raw);
             }
         }

@@ -1,6 +1,6 @@
-//! Frames of a WebSocket around the bytes of a connection: reads take them off, writes put them on. Any task may write while
-//! the connection's own reads. Never waits, and never holds a message: the bytes of all of them are one stream, as for any
-//! client.
+//! The WebSocket layer of a connection: reads strip frames, writes add them. Message boundaries are ignored: the
+//! payloads form one byte stream, and no message is buffered whole. Non-blocking; any task may write while the
+//! connection's task reads.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice};
@@ -17,25 +17,25 @@ use parking_lot::Mutex;
 
 use super::gone;
 
-/// One read asks the kernel for this much at most.
+/// Maximum size of one socket read.
 const READ_BYTES_MAX: usize = 64 * 1024;
-/// Reads of the socket in a row.
+/// Maximum number of consecutive socket reads.
 const READS_MAX: u32 = 8;
-/// Bytes unpacked at a time.
+/// Bytes decompressed at a time.
 const UNPACK_BYTES: usize = 16 * 1024;
-/// Largest message sent. Clients read each as a whole, and some refuse what is larger than a mebibyte.
+/// Largest message sent. Clients buffer each message whole, and some reject those above 1 MiB.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
-/// Largest message that is packed: others are served in between.
+/// Largest message that is compressed at once, so that other connections are not delayed.
 const PACKED_BYTES_MAX: usize = 64 * 1024;
-/// Largest message that is masked: its bytes are copied for that.
+/// Largest masked message; masking copies its bytes.
 const MASKED_BYTES_MAX: usize = 64 * 1024;
-/// Largest message that is not worth packing, as in nats-server.
+/// Messages up to this size are not compressed, as in nats-server.
 const PLAIN_BYTES_MAX: usize = 64;
-/// Slices handed on in one write, with the header of the frame.
+/// Maximum number of slices in one write, including the frame header.
 const SLICES_MAX: usize = 257;
-/// Unpackers kept per thread.
+/// Maximum number of pooled inflaters per thread.
 const POOL_MAX: usize = 8;
-/// Answers to pings that wait for a client that reads nothing. The oldest are dropped: they have no use any more.
+/// Limit for control frames queued for a client that does not read. Further ones are dropped.
 const ANSWERS_BYTES_MAX: usize = 1024;
 /// Code of a close frame after a protocol error.
 const PROTOCOL_ERROR: u16 = 1002;
@@ -47,33 +47,30 @@ thread_local! {
     static DEFLATER: RefCell<Deflater> = RefCell::default();
 }
 
-/// Facts from the request that opened a WebSocket, and its answer.
+/// Parameters negotiated by the HTTP upgrade.
 #[derive(Debug, Default)]
 pub(crate) struct Opening {
     /// Whether messages are compressed.
     pub(crate) is_compressed: bool,
-    /// Whether frames of the client need no mask.
+    /// Whether the client's frames are unmasked.
     pub(crate) is_unmasked: bool,
     /// Whether this server is the client.
     pub(crate) is_dialled: bool,
-    /// Frames that were read behind the answer.
+    /// Frame bytes that were read along with the upgrade response.
     pub(crate) ahead: Vec<u8>,
-    /// Address of the client, as a proxy gives it.
+    /// The client's address, as reported by a proxy.
     pub(crate) forwarded: Option<IpAddr>,
-    /// Credentials from its cookies.
+    /// Credentials from the request's cookies.
     pub(crate) cookies: Cookies,
 }
 
-/// Credentials that a web page cannot read, and the browser sends.
+/// Credentials from cookies, which the browser sends but a web page need not be able to read.
 #[derive(Default)]
 pub(crate) struct Cookies {
-    /// A user's token of operator mode.
+    /// A user JWT, for operator mode.
     pub(crate) jwt: Option<String>,
-    /// A user's name.
     pub(crate) user: Option<String>,
-    /// A password.
     pub(crate) password: Option<String>,
-    /// A token.
     pub(crate) token: Option<String>,
 }
 
@@ -84,7 +81,7 @@ impl std::fmt::Debug for Cookies {
 }
 
 impl Cookies {
-    /// Puts them where `connect` says nothing.
+    /// Fills the empty credential fields of `connect`.
     fn complete(self, connect: &mut Connect) {
         let fill = |into: &mut Option<String>, cookie: Option<String>| {
             if into.as_ref().is_none_or(String::is_empty) && cookie.is_some() {
@@ -98,18 +95,18 @@ impl Cookies {
     }
 }
 
-/// The WebSocket around a connection.
+/// The WebSocket layer of a connection.
 #[derive(Debug)]
 pub(crate) struct WebSocket {
-    /// None once the connection has ended: monitoring remembers it, but its buffers go.
+    /// `None` once closed: monitoring keeps the connection, but its buffers are freed.
     reader: Mutex<Option<Reader>>,
     writer: Mutex<Writer>,
     cookies: Mutex<Cookies>,
-    /// Whether more may be read although nothing comes from the socket.
+    /// Whether a read may return data even if the socket is not readable.
     has_more: AtomicBool,
-    /// Whether frames wait that no pending write will take along.
+    /// Whether control frames are queued that no pending write will send.
     owes: AtomicBool,
-    /// Address of the client, as a proxy gives it.
+    /// The client's address, as reported by a proxy.
     pub(crate) forwarded: Option<IpAddr>,
 }
 
@@ -118,25 +115,25 @@ pub(crate) struct WebSocket {
 struct Packed {
     inflater: Inflater,
     input: Vec<u8>,
-    /// Bytes of `input` that are unpacked.
+    /// Bytes of `input` that are already decompressed.
     at: usize,
     /// Whether all of the message is in `input`.
     is_whole: bool,
-    /// Whether it was left when there was no room for more.
+    /// Whether decompression stopped because the output buffer was full.
     is_stalled: bool,
 }
 
 #[derive(Debug)]
 struct Reader {
     decoder: Decoder,
-    /// Frames that were read when there was no room for more.
+    /// Frame bytes that were read but did not fit into the caller's buffer.
     ahead: Vec<u8>,
     packed: Option<Packed>,
-    /// Answers to pings of the client.
+    /// Pong frames that answer the client's pings.
     answers: Vec<u8>,
-    /// The frame that ends the connection, where that follows from what the client sent.
+    /// The close frame to send, if the client's input determines it.
     goodbye: Vec<u8>,
-    /// Whether nothing more comes.
+    /// Whether the input has ended.
     has_ended: bool,
     failed: Option<FrameError>,
 }
@@ -145,16 +142,16 @@ struct Reader {
 struct Writer {
     is_compressed: bool,
     is_masked: bool,
-    /// Bytes that go out before anything else: frames of ours, and the header of the next message.
+    /// Bytes to write before any further payload: control frames, a frame header, or a compressed or masked frame.
     head: Vec<u8>,
-    /// Bytes of `head` that are out.
+    /// Bytes of `prefix` that are written.
     head_at: usize,
-    /// Bytes that the open frame still needs from the writer.
+    /// Payload bytes that the current frame still needs.
     open: usize,
-    /// Bytes whose packed or masked form is in `head`: their writer got `WouldBlock`, and comes again with
-    /// the same bytes.
+    /// Input bytes whose compressed or masked form is in `prefix`, but whose write returned `WouldBlock`. Reported when
+    /// the caller retries.
     owed: usize,
-    /// Frames that wait for the end of the open one.
+    /// Control frames that wait for the end of the current frame.
     waiting: Vec<u8>,
 }
 
@@ -184,22 +181,22 @@ impl WebSocket {
         }
     }
 
-    /// Whether more may be read although nothing comes from the socket.
+    /// Whether a read may return data even if the socket is not readable.
     pub(super) fn has_more(&self) -> bool {
         self.has_more.load(Ordering::Relaxed)
     }
 
-    /// Whether [`Self::push`] has something to write.
+    /// Whether [`Self::flush_control_frames`] has something to write.
     pub(super) fn owes(&self) -> bool {
         self.owes.load(Ordering::Relaxed)
     }
 
-    /// Puts credentials from cookies where the client's first `connect` has none.
+    /// Fills the empty credential fields of the client's first `connect` from cookies.
     pub(crate) fn complete(&self, connect: &mut Connect) {
         std::mem::take(&mut *self.cookies.lock()).complete(connect);
     }
 
-    /// Reads what there is, until `into` is full. `raw` reads from the socket.
+    /// Reads available payload until `into` is full. `raw` reads from the socket.
     pub(super) fn read(
         &self,
         raw: impl Fn(&mut [u8]) -> io::Result<usize>,
@@ -217,13 +214,13 @@ impl WebSocket {
             self.owes.store(true, Ordering::Relaxed);
         }
         match outcome {
-            // The next read meets the error again.
+            // The next read returns the same error.
             Err(_) if read > 0 => Ok(read),
             outcome => outcome.map(|()| read),
         }
     }
 
-    /// Writes as much of `slices` as goes out at once. `raw` writes to the socket.
+    /// Writes as much of `slices` as possible without blocking. `raw` writes to the socket.
     pub(super) fn write(
         &self,
         raw: impl Fn(&[IoSlice<'_>]) -> io::Result<usize>,
@@ -232,16 +229,17 @@ impl WebSocket {
         self.writer.lock().write(raw, slices)
     }
 
-    /// Writes waiting frames, if no other is open.
+    /// Writes queued control frames, unless a data frame is partly written.
     pub(super) fn push(&self, raw: impl Fn(&[IoSlice<'_>]) -> io::Result<usize>) {
         let mut writer = self.writer.lock();
-        // The writer of an open frame comes first.
+        // A partly written data frame must be finished first.
         let is_late = writer.is_busy()
             || matches!(writer.push(raw), Err(error) if error.kind() == ErrorKind::WouldBlock);
         self.owes.store(is_late, Ordering::Relaxed);
     }
 
-    /// Queues the last frame: the answer to the client's own, or one with this number and text.
+    /// Queues the close frame: the response to the client's close frame or protocol error, or else one with `code` and
+    /// `text`.
     pub(super) fn say_goodbye(&self, code: u16, text: &str) {
         let reader = self.reader.lock();
         let mut frame = reader
@@ -253,7 +251,7 @@ impl WebSocket {
         self.writer.lock().say(&frame);
     }
 
-    /// Frees the bytes that were read.
+    /// Frees the buffers and cookies.
     pub(super) fn end(&self) {
         *self.reader.lock() = None;
         *self.writer.lock() = Writer::default();
@@ -267,7 +265,7 @@ impl Reader {
         is_stalled || !self.ahead.is_empty() || self.has_ended || self.failed.is_some()
     }
 
-    /// Reads into `into` by way of `buffer`, until it is full or nothing more is there.
+    /// Reads frames into `buffer` and decodes them, until `into` is full or no input is left.
     fn read(
         &mut self,
         raw: impl Fn(&mut [u8]) -> io::Result<usize>,
@@ -318,7 +316,7 @@ impl Reader {
         io::Error::new(ErrorKind::InvalidData, error)
     }
 
-    /// Takes in a part of `input`; gives the length of that part.
+    /// Decodes a prefix of `input` and returns its length.
     fn step(&mut self, input: &mut [u8], into: &mut impl BufMut) -> usize {
         let step = match self.decoder.step(input) {
             Ok(step) => step,
@@ -352,7 +350,7 @@ impl Reader {
         step.used
     }
 
-    /// Keeps a piece of a compressed message until it is unpacked, which is next.
+    /// Buffers a piece of a compressed message for the next call of `inflate`.
     fn pack(&mut self, data: &[u8], ends: bool) {
         let packed = self.packed.get_or_insert_with(|| Packed {
             inflater: INFLATERS.with_borrow_mut(Vec::pop).unwrap_or_default(),
@@ -387,7 +385,7 @@ impl Reader {
 }
 
 impl Packed {
-    /// Unpacks into `into` by way of `output`, until it is full or all of the input is used.
+    /// Decompresses through `output` until `into` is full or the input is used up.
     fn unpack(&mut self, output: &mut [u8], into: &mut impl BufMut) -> Result<(), FrameError> {
         self.is_stalled = true;
         while into.has_remaining_mut() {
@@ -407,12 +405,11 @@ impl Packed {
 }
 
 impl Writer {
-    /// Whether a frame is open.
+    /// Whether a data frame is partly written.
     const fn is_busy(&self) -> bool {
         self.open > 0 || self.owed > 0
     }
 
-    /// Queues frames of ours.
     fn say(&mut self, frames: &[u8]) {
         if self.waiting.len() > ANSWERS_BYTES_MAX {
             return;
@@ -424,7 +421,7 @@ impl Writer {
         }
     }
 
-    /// Writes `head`, and what waits if that may follow.
+    /// Writes `prefix`, and then the queued control frames unless a data frame is partly written.
     fn push(&mut self, raw: impl Fn(&[IoSlice<'_>]) -> io::Result<usize>) -> io::Result<()> {
         loop {
             if self.head_at == self.head.len() {
@@ -442,7 +439,7 @@ impl Writer {
         }
     }
 
-    /// Begins a message with as much of `slices` as one may hold.
+    /// Starts a message with as much of `slices` as one message may hold.
     fn begin(&mut self, slices: &[IoSlice<'_>]) {
         let len: usize = slices.iter().map(|slice| slice.len()).sum();
         if self.is_compressed && len > PLAIN_BYTES_MAX {

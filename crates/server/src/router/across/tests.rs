@@ -1,5 +1,5 @@
-//! Random accounts, exports and imports: a message reaches another account only by an import that an export allows, and by
-//! every such import.
+//! Property test with random exports and imports: a message reaches another account through exactly those imports that
+//! an export allows.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ const ACCOUNTS: [&str; 4] = ["A", "B", "C", "D"];
 const SUBJECTS: [&str; 7] = ["a", "a.b", "a.*", "*.b", "a.>", "b.>", "b.a"];
 const MESSAGES: [&str; 5] = ["a", "a.b", "a.a", "b.a", "x.b"];
 
-/// A cheap source of cases.
+/// A xorshift generator for test cases.
 struct Random(u64);
 
 impl Random {
@@ -32,10 +32,10 @@ impl Random {
     }
 }
 
-/// Accounts and subjects on which a message was heard.
+/// The accounts and subjects on which a message was delivered.
 type Heard = BTreeSet<(String, String)>;
 
-/// Hears everything in one account.
+/// Records all messages in one account.
 #[derive(Debug)]
 struct Ear {
     account: &'static str,
@@ -88,7 +88,7 @@ fn is_allowed(drafts: &[Draft], kind: Kind, exporter: &str, subject: &str, impor
     })
 }
 
-/// Where a message of `account` is heard by these links.
+/// The reference model: where a message published in `account` must be delivered.
 fn expected(links: &Links, drafts: &[Draft], account: &str, subject: &str) -> Heard {
     let text = |subject: &[u8]| String::from_utf8(subject.to_vec()).unwrap();
     let mut heard = Heard::new();
@@ -136,7 +136,7 @@ fn messages_leave_their_account_by_allowed_imports_only() {
     let (mut linked, mut crossed) = (0, 0);
     while linked < 1_500 {
         let drafts = drafts(&mut random);
-        // An account's imports from itself go in circles, which the model does not.
+        // The model does not cover the cycles that an account's imports from itself create.
         let is_own = |draft: &Draft| draft.imports.iter().any(|import| import.account == draft.account);
         let Ok(links) = Links::check(&drafts) else {
             continue;
@@ -169,7 +169,7 @@ fn messages_leave_their_account_by_allowed_imports_only() {
                 crossed += heard.len() - 1;
             }
         }
-        // Without links each account is alone again.
+        // Without imports, the accounts are isolated again.
         server.accounts.link(&Links::default());
         let mut lane = Lane::new(&server, &server.accounts.get("A").unwrap());
         lane.route(&Routed {

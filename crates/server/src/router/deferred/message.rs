@@ -29,7 +29,7 @@ pub(super) struct OwnedMessage {
     groups: Option<Box<[u8]>>,
     source: Source,
     crossed: Option<Box<OwnedImportPath>>,
-    /// End of its wait, monotonic.
+    /// When the wait ends, monotonic nanoseconds.
     pub(super) until_ns: u64,
 }
 
@@ -55,7 +55,7 @@ impl OwnedMessage {
         }
     }
 
-    /// Its memory, bytes.
+    /// Memory use, bytes.
     pub(super) fn size(&self) -> usize {
         let optional = [&self.reply, &self.far_reply, &self.groups].into_iter().flatten();
         let parts = optional.chain([&self.subject, &self.body]);
@@ -63,7 +63,7 @@ impl OwnedMessage {
         size_of::<Self>() + crossed + parts.map(|part| part.len()).sum::<usize>()
     }
 
-    /// Routes it, and answers 503 if nobody takes it.
+    /// Routes the message, and responds with 503 if there is no subscriber.
     pub(super) fn route(&self, lane: &mut Lane, has_leader: bool) {
         let crossed = self.crossed.as_deref().map(OwnedImportPath::path);
         let message = Routed {
@@ -89,7 +89,7 @@ impl OwnedMessage {
         match &self.from {
             Some(conn) if !conn.wants_no_responders() => {}
             Some(conn) if crossed.is_none() => say_no_responders(lane, conn, reply, &self.subject),
-            // The stream has moved to another cluster, which may have got the message too.
+            // The stream has moved to another cluster, which may have received the message too.
             None if has_leader => {}
             _ => lane.send_status(reply, &no_responders(&self.subject)),
         }
@@ -97,7 +97,7 @@ impl OwnedMessage {
 }
 
 impl Lane {
-    /// Sends the header `block` of a status to the reply subject `to`.
+    /// Sends the status header `block` to the reply subject `to`.
     pub(super) fn send_status(&mut self, to: &[u8], block: &[u8]) {
         self.route_response(&Routed {
             subject: to,

@@ -1,9 +1,14 @@
-//! Defers publishes, pulls and acks while their stream changes its leader, instead of answering 503 or losing them.
+//! Defers publishes, pulls and acks while their stream changes its leader, instead of responding with 503 or losing
+//! them.
 //!
-//! A change lasts from the end of the leader's marker subscription (see [`leaderless`]) until the next leader's arrives and the
-//! queue is empty. A message waits as a whole at the first server of the cluster that it reaches, whether it comes from a client, a
-//! leaf node, a gateway or an import, so no subscriber gets it twice. Leaf nodes and gateways keep the old leader's interest
-//! meanwhile, or their servers would answer 503 themselves.
+//! A leader change starts when the leader's marker subscription is removed (see [`leaderless`]). It ends when the next
+//! leader's marker has arrived and the queue is empty, when no leader is expected any more, or on timeout.
+//!
+//! A message is deferred for all its subscribers, on the first server of the cluster that it reaches, so no subscriber
+//! receives it twice. That holds for messages from clients, leaf nodes, gateways and imports. In the meantime leaf
+//! nodes and gateways keep the old leader's interest; otherwise their servers would respond with 503 themselves.
+//!
+//! Deferred messages are held only in memory and are not acknowledged yet, so after a crash their publishers time out.
 
 mod message;
 mod recent_pulls;
@@ -28,11 +33,12 @@ use crate::clock;
 use crate::jetstream::leaderless;
 use crate::server::Server;
 
-/// Longest wait of a publish for a leader, nanoseconds. Official clients give up after 5 s.
+/// Maximum time that a publish is deferred, nanoseconds. Official clients time out after 5 s.
 const PUBLISH_WAIT_NS: u64 = 3_000_000_000;
-/// The same for pulls and acks, which outlasts an election on slow disks. Go's `Consume` rests for 30 s after a 503.
+/// Maximum time that pulls and acks are deferred, enough for an election on slow disks. Go's `Consume` pauses for 30 s
+/// after a 503.
 const CONSUMER_WAIT_NS: u64 = 20_000_000_000;
-/// Most memory for the deferred messages of one account, bytes.
+/// Memory limit for the deferred messages of one account.
 const BYTES_MAX: usize = 32 << 20;
 
 /// A stream that is between two leaders.
@@ -42,15 +48,16 @@ struct LeaderChange {
     since_ns: u64,
     /// Oldest first.
     messages: VecDeque<OwnedMessage>,
-    /// Ended subscriptions of the old leader that leaf nodes and gateways still see.
+    /// Removed subscriptions of the old leader whose interest leaf nodes and gateways still see.
     announced: Vec<Arc<Sub>>,
     /// Wakes the task that releases the messages.
     elected: Arc<Notify>,
 }
 
 impl LeaderChange {
-    /// Whether a publish with the subscribers `found` waits. Only one that expects an ack may delay ordinary subscribers, and
-    /// only early in the change. Subscriptions made during the change count as the new leader's, so that nothing overtakes the queue.
+    /// Whether to defer a publish with the subscribers `matched`. Only a publish that expects an ack may delay ordinary
+    /// subscribers, and only early in the change. Subscriptions created during the change count as the new leader's, so
+    /// that nothing overtakes the queue.
     fn defers(&self, has_reply: bool, found: &MatchSet<SubRef>, now_ns: u64) -> bool {
         let is_new = |sub: &SubRef| sub.0.since_ns >= self.since_ns;
         (has_reply && now_ns < self.since_ns + PUBLISH_WAIT_NS)
@@ -58,12 +65,13 @@ impl LeaderChange {
     }
 }
 
-/// A stream and the position of one of its subjects.
+/// A stream and the index of one of its subjects.
 #[derive(Debug, Clone)]
 struct StreamSubject(Arc<Assigned>, usize);
 
 impl StreamSubject {
-    /// None for a `no_ack` stream: it records traffic that is meant for others, which must not wait.
+    /// The subjects of `stream`. Empty for a `no_ack` stream, which records traffic for other subscribers and must not
+    /// delay it.
     fn all(stream: &Arc<Assigned>) -> impl Iterator<Item = Self> {
         let positions = (0..stream.config.subjects.len()).filter(|_| !stream.config.no_ack);
         positions.map(|at| Self(Arc::clone(stream), at))
@@ -95,7 +103,7 @@ struct State {
 }
 
 impl State {
-    /// The change of the stream that takes publishes, pulls or acks on `subject`.
+    /// The leader change of the stream that receives publishes, pulls or acks on `subject`.
     fn change_for(&mut self, subject: &[u8]) -> Option<&mut LeaderChange> {
         if let Some(name) = leaderless::consumer_stream(subject) {
             return self.changes.get_mut(name);
@@ -119,7 +127,7 @@ pub(crate) struct Deferrals {
 }
 
 impl Deferrals {
-    /// Turns deferring on for the account of `lane`.
+    /// Enables deferring for the account of `dispatcher`.
     pub(crate) fn enable(lane: &Lane) {
         let owner = (Arc::downgrade(&lane.server), Arc::downgrade(&lane.account));
         let _first = lane.account.deferrals.owner.set(owner);
@@ -148,7 +156,7 @@ impl Deferrals {
         }
     }
 
-    /// Begins a change if `sub`, which is closed or withdrawn, was the marker of a leader that may have a successor.
+    /// Starts a leader change if `sub`, which is closed or withdrawn, was the leader marker of a replicated stream.
     pub(crate) fn leaving(&self, sub: &Sub) {
         if let Some(name) = leaderless::marked_stream(sub)
             && let Some(lane) = self.lane()
@@ -190,7 +198,8 @@ impl Deferrals {
         tokio::spawn(release::run(lane, stream, elected, lost_pulls));
     }
 
-    /// Whether leaf nodes and gateways keep seeing `sub`, which has ended, until its stream has a new leader.
+    /// If the removed `sub` belongs to a stream in a leader change, keeps its interest on leaf nodes and gateways until
+    /// the change ends, and returns `true`.
     pub(crate) fn keeps_announced(&self, sub: &Arc<Sub>) -> bool {
         if !self.is_active() || !leaderless::may_be_stream(sub) {
             return false;
@@ -205,10 +214,10 @@ impl Deferrals {
 }
 
 impl Lane {
-    /// Routes `message` on its own subject, or defers it. Returns whether it was taken or deferred.
+    /// Routes `message` on its own subject, or defers it. Returns whether it was delivered or deferred.
     pub(super) fn route_or_defer(&mut self, message: &Routed<'_>) -> bool {
         let found = self.matches(message.subject);
-        // Checked after matching: a change begins before the leader's subscriptions go.
+        // Checked after matching, because a change starts before the leader's subscriptions are removed.
         let deferrals = &self.account.deferrals;
         if deferrals.is_active() && defer(&mut deferrals.state.lock(), message, &found) {
             return true;
@@ -224,8 +233,8 @@ impl Lane {
         self.hand_out(message.subject, &found, None, message) || self.defer_unclaimed(message)
     }
 
-    /// Defers a request that nobody took, for a stream whose last leader this server has not seen go: the stream or the server is
-    /// new, or the stream had no quorum.
+    /// Defers a request without responders, for a stream whose leader change this server has not observed: the stream
+    /// or the server is new, or the stream had no quorum.
     fn defer_unclaimed(&self, message: &Routed<'_>) -> bool {
         let Some(stream) = leaderless::awaited_stream(self, message) else {
             return false;

@@ -1,5 +1,5 @@
-//! Remembers the pull requests that this server has just passed on. If the leader crashes before its followers have copies of
-//! them, nobody else can end them, and their clients would wait for their own timeouts.
+//! Records the pull requests that this server has just forwarded. If the leader crashes before it has replicated them,
+//! no other server can terminate them, and their clients would wait for their own timeouts.
 
 use std::collections::VecDeque;
 
@@ -11,11 +11,12 @@ use crate::router::message::Routed;
 
 /// Age up to which a request may be unknown to the followers, nanoseconds.
 const RECENT_NS: u64 = 250_000_000;
-/// Most remembered requests of an account.
+/// Maximum number of recorded requests per account.
 const PULLS_MAX: usize = 1024;
-/// Largest remembered request, bytes.
+/// Larger requests are not recorded.
 const PULL_BYTES_MAX: usize = 1024;
-/// Ends a single fetch. A continuous consumer, whose request may have been served or copied, changes nothing for it.
+/// Terminates a single fetch. The zero counts make it a no-op for a continuous consumer, whose request may have been
+/// served or replicated.
 const TIMEOUT: &[u8] =
     b"NATS/1.0 408 Request Timeout\r\nNats-Pending-Messages: 0\r\nNats-Pending-Bytes: 0\r\n\r\n";
 
@@ -60,7 +61,8 @@ impl RecentPulls {
     }
 }
 
-/// Ends `pulls`. Those for one message also go to the next leader, since nats-py's `fetch` ignores their status.
+/// Terminates `pulls` with a 408. Pulls for a single message are also resent to the next leader, since nats-py's
+/// `fetch` ignores their status.
 pub(super) fn recover(lane: &mut Lane, pulls: &[Pull]) {
     for pull in pulls {
         lane.send_status(&pull.reply, TIMEOUT);

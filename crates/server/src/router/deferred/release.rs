@@ -1,4 +1,4 @@
-//! The task of one leader change: routes the deferred messages when a leader serves or their time is over.
+//! The task of one leader change: routes the deferred messages once there is a leader or they time out.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::router::lane::Lane;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl State {
-    /// Takes the messages of `stream` that are due at `now_ns`, and the change itself if it is over.
+    /// Removes the messages of `stream` that are due at `now_ns`, and the leader change itself if it is over.
     fn take_due(&mut self, stream: &[u8], now_ns: u64) -> (VecDeque<OwnedMessage>, Option<LeaderChange>) {
         let Some(change) = self.changes.get_mut(stream) else {
             return Default::default();
@@ -53,7 +53,8 @@ pub(super) async fn run(
         let expects_leader = leaderless::expects_leader(&lane, &stream);
         let (has_leader, (due, ended)) = {
             let mut state = deferrals.state.lock();
-            // Under the lock, or a leader that goes right now would find this change and begin no new one.
+            // Checked under the lock. Otherwise a leader that steps down right now would find this change and not start
+            // a new one.
             let has_leader = leaderless::has_leader(&account, &stream);
             let keeps_waiting = expects_leader && !has_leader;
             let now_ns = if keeps_waiting { clock::mono() } else { u64::MAX };

@@ -25,11 +25,11 @@ use crate::router::sub::{Sub, Target};
 pub(in crate::router) enum Crossing {
     /// The message has no trace and names no destination.
     Untraced,
-    /// A dry run ends here.
+    /// A dry run stops at this boundary.
     Stopped,
-    /// The message goes on with tracing disabled. Holds its trace, if it has one.
+    /// The message continues with tracing disabled. Holds the suspended trace, if any.
     Disabled(Option<Box<Trace>>),
-    /// The trace goes on.
+    /// The trace continues.
     Continued {
         /// The destination in the other account.
         inner: Vec<u8>,
@@ -58,7 +58,7 @@ impl Crossing {
 }
 
 impl Lane {
-    /// Takes the trace of a request on `from` across the import of `service`, which gets it on `to`.
+    /// Carries the trace of a request on `from` across the import of `service`, which receives it on `to`.
     #[inline]
     pub(in crate::router) fn enter_service(
         &mut self,

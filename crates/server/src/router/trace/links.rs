@@ -62,7 +62,7 @@ impl<'a> Link<'a> {
 }
 
 impl Trace {
-    /// Records an egress to `peer`, and returns the hop number of that server.
+    /// Records an egress to `next_hop`, and returns the hop number of that server.
     fn add_hop(&self, peer: &Peer, error: Option<Undelivered>) -> String {
         let number = self.report.hops() + 1;
         let hop = if self.hop.is_empty() {
@@ -161,8 +161,7 @@ impl Lane {
         }
     }
 
-    /// Records it if permissions are the reason why `sub`, the interest of another server, does not get the traced
-    /// `message`.
+    /// Adds an egress error to the trace if permissions keep `message` from `sub`, the interest of another server.
     #[cold]
     pub(in crate::router) fn trace_denied(&mut self, sub: &Sub, to: &[u8], message: &Routed<'_>) {
         let (peer, error) = match &sub.target {

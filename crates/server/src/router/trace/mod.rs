@@ -1,12 +1,12 @@
-//! Message tracing (ADR-41): starts and ends the trace of a message on this server. Never slows an untraced message
-//! down by more than one scan of its headers.
+//! Message tracing (ADR-41): starts and finishes the trace of a message on this server. An untraced message costs at
+//! most one scan of its headers.
 //!
-//! Each server that a traced message reaches publishes one event on the message's destination subject. While the message
-//! is routed, its [`Trace`] is in [`Lane::trace`], and every way out of the router consults it:
+//! Each server that a traced message reaches publishes one event on the message's destination subject. While the
+//! message is routed, its [`Trace`] is in [`Dispatcher::trace`], and every delivery path checks it:
 //!
-//! - clients and streams get no trace-only message;
-//! - other servers get it with a hop number, unless they are too old to treat it as a dry run (`links.rs`);
-//! - a destination means nothing in another account, so an import replaces or disables it (`imports.rs`).
+//! - clients and streams do not receive a trace-only message;
+//! - other servers receive it with a hop number, unless they are too old to treat it as a dry run (`links.rs`);
+//! - the destination is not valid in another account, so an import replaces or disables it (`imports.rs`).
 
 mod imports;
 mod links;
@@ -60,7 +60,7 @@ pub(crate) struct Ingress<'a> {
     pub(crate) size: usize,
 }
 
-/// How to go on with a message after [`Lane::begin_trace`].
+/// What to do with a message after [`Dispatcher::begin_trace`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Route it, traced or not.
@@ -161,7 +161,8 @@ impl Lane {
         result
     }
 
-    /// Hands a traced message to a service of the server. Only streams add to the trace; the others never see a dry run.
+    /// Delivers a traced message to an internal service. Only streams add to the trace; other services never see a dry
+    /// run.
     pub(super) fn hand_traced(&mut self, service: &Arc<dyn Service>, message: &Routed<'_>) -> bool {
         if let Some(taken) = service.on_traced(message, self) {
             return taken;

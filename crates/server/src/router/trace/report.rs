@@ -217,7 +217,7 @@ impl Report {
         self.0.progress.lock().hops
     }
 
-    /// Records that `stream` takes the message, and delays the event until the entry is finished.
+    /// Records that `stream` receives the message, and delays the event until the entry is finished.
     pub(crate) fn stream(&self, stream: &str) -> StreamEntry {
         StreamEntry {
             index: self.add("js", &[("stream", stream.into())]),

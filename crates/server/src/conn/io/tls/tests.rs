@@ -9,7 +9,7 @@ use super::super::Io;
 use super::*;
 use crate::tls::Loaded;
 
-/// Both ends after their handshake. One certificate is for everything, as people make it to begin with.
+/// Both ends after the handshake. One self-signed certificate serves all roles, as in a typical first setup.
 async fn pair() -> (Io, Io) {
     let folder = tempfile::tempdir().unwrap();
     let own = generate_simple_self_signed(vec!["localhost".into()]).unwrap();
@@ -94,7 +94,7 @@ async fn bytes_read_ahead_wake_the_reader() {
     let mut word = [0; 4];
     let mut heard = Vec::new();
     while heard.len() < 9 {
-        // Nothing more comes from the socket after the first time.
+        // After the first read the socket is empty, so only buffered input can wake the reader.
         other.ready(Interest::READABLE).await.unwrap();
         if let Ok(n) = other.try_read(&mut word) {
             heard.extend_from_slice(&word[..n]);

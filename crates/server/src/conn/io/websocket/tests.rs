@@ -1,4 +1,4 @@
-//! A client's frames, a socket that takes little at a time, and what comes out on either side.
+//! Tests of WebSocket framing with small buffers and partial socket writes.
 
 use std::cell::RefCell;
 
@@ -24,7 +24,7 @@ fn message(payload: &[u8], is_packed: bool) -> Vec<u8> {
     [frame, packed].concat()
 }
 
-/// Reads `input` through `websocket` with room for `room` bytes at a time, until it says that nothing is left.
+/// Reads `input` through `websocket`, `capacity` bytes at a time, until it returns no more data.
 fn read(websocket: &WebSocket, input: &[u8], room: usize) -> (Vec<u8>, io::Result<usize>) {
     let left = RefCell::new(input);
     let mut all = Vec::new();
@@ -111,7 +111,7 @@ fn a_slow_socket_gets_whole_frames() {
         let websocket = websocket(is_compressed);
         let out = RefCell::new(Vec::new());
         let turn = RefCell::new(0);
-        // Takes up to seven bytes, and nothing each third time.
+        // Accepts up to seven bytes per call, and blocks on every third call.
         let raw = |slices: &[IoSlice<'_>]| {
             *turn.borrow_mut() += 1;
             if *turn.borrow() % 3 == 0 {

@@ -16,14 +16,14 @@ pub const ALL: &str = "";
 #[derive(Debug, Clone, PartialEq)]
 pub struct Allowances(BTreeMap<String, Limits>);
 
-/// Usage of one stream of the account.
+/// One stream's contribution to its account's usage.
 #[derive(Debug, Clone, Copy)]
 pub struct Used<'a> {
-    /// Its configuration.
+    /// The stream's configuration.
     pub config: &'a StreamConfig,
-    /// Its size, bytes.
+    /// Stored bytes.
     pub bytes: u64,
-    /// Number of its consumers.
+    /// Number of consumers.
     pub consumers: u64,
 }
 
@@ -40,7 +40,7 @@ impl Allowances {
         Self(tiers)
     }
 
-    /// Every set of limits, with its name.
+    /// Iterates over tier names and their limits.
     pub fn each(&self) -> impl Iterator<Item = (&str, &Limits)> {
         self.0.iter().map(|(name, limits)| (name.as_str(), limits))
     }
@@ -51,7 +51,7 @@ impl Allowances {
         !self.0.contains_key(ALL)
     }
 
-    /// Tier of a stream with so many replicas.
+    /// Name of the tier for a stream with this many replicas.
     #[must_use]
     pub fn tier(&self, replicas: i64) -> String {
         if self.has_tiers() {
@@ -68,7 +68,7 @@ impl Allowances {
         if self.has_tiers() { 1 } else { replicas.max(1) }
     }
 
-    /// Whether any bytes on disk or in memory are limited.
+    /// Whether any tier limits file or memory storage.
     #[must_use]
     pub fn limits_bytes(&self) -> bool {
         self.0
@@ -76,10 +76,10 @@ impl Allowances {
             .any(|limits| limits.max_storage >= 0 || limits.max_memory >= 0)
     }
 
-    /// Limits for a stream with so many replicas.
+    /// Limits for a stream with this many replicas.
     ///
     /// # Errors
-    /// 10120 where there are none for it.
+    /// 10120 if its tier has no limits.
     pub fn limits(&self, replicas: i64) -> Result<&Limits, ApiError> {
         self.0.get(&self.tier(replicas)).ok_or(errors::NO_LIMITS)
     }
@@ -97,10 +97,12 @@ impl Allowances {
             .filter(move |other| other.name != config.name && self.tier(other.num_replicas) == tier)
     }
 
-    /// Checks that the account may have another stream, unless `config` exists, and one with so many consumers.
+    /// Checks `config` against the account's `max_streams` and `max_consumers`. An existing stream of the same name
+    /// does not count.
     ///
     /// # Errors
-    /// 10120 where the tier has no limits, 10027 where there are as many as may be, 10026 for more consumers than may be.
+    /// 10120 if the tier has no limits, 10027 if `max_streams` is reached, 10026 if the stream allows too many
+    /// consumers.
     pub fn check_count(&self, config: &StreamConfig, streams: &dyn Streams) -> Result<(), ApiError> {
         let limits = self.limits(config.num_replicas)?;
         let most = limits.max_streams;
@@ -111,10 +113,11 @@ impl Allowances {
         check_consumers(config, limits)
     }
 
-    /// Checks that the account can reserve the maximum size of `config` in addition to its other streams.
+    /// Checks that the account can reserve the `max_bytes` of `config` in addition to its other streams.
     ///
     /// # Errors
-    /// 10120, 10026 for more consumers than may be, 10047 for a file stream, 10028 for one in memory.
+    /// 10120 if the tier has no limits, 10026 if the stream allows too many consumers, 10047 if file storage is short,
+    /// 10028 if memory is.
     pub fn check_reserved(&self, config: &StreamConfig, streams: &dyn Streams) -> Result<(), ApiError> {
         let limits = self.limits(config.num_replicas)?;
         check_consumers(config, limits)?;
@@ -185,7 +188,6 @@ fn check_consumers(config: &StreamConfig, limits: &Limits) -> Result<(), ApiErro
     Ok(())
 }
 
-/// Adds a stream to the usage.
 fn count(tier: &mut Tier, used: &Used<'_>) {
     let reserved = u64::try_from(used.config.max_bytes).unwrap_or(0);
     let (bytes, promised) = match used.config.storage {
@@ -229,7 +231,7 @@ mod tests {
         }
     }
 
-    /// One tier of one copy with 2000 bytes for three streams, one of three copies with 9000 for one.
+    /// R1 allows 2000 bytes and three streams, R3 allows 9000 bytes and one stream.
     fn tiered() -> Allowances {
         let limits = |max_storage, max_streams| Limits {
             max_storage,

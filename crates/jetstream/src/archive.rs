@@ -13,20 +13,20 @@ use minlz::{Reader, Writer};
 const MAGIC: &[u8; 8] = b"NATSARC1";
 /// Name of the entry with the stream's state.
 pub const STATE: &str = "state.json";
-/// Prefix of entries with consumers.
+/// Name prefix of consumer entries.
 pub const CONSUMERS: &str = "consumers/";
-/// Longest name and longest header block of an entry, bytes: a store holds no longer ones.
+/// Maximum length of an entry's name and of its header block, bytes. The store has the same limits.
 const NAME_BYTES_MAX: u64 = 65_535;
 const HEADER_BYTES_MAX: u64 = 65_535;
-/// Longest payload of an entry, bytes.
+/// Maximum payload of an entry, bytes.
 const PAYLOAD_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// One entry.
+/// An archive entry: the stream state, a consumer or a message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Entry {
     /// Subject of a message, or name of another entry.
     pub name: Vec<u8>,
-    /// When it was stored, nanoseconds.
+    /// Timestamp, nanoseconds since the Unix epoch.
     pub ts_ns: i64,
     /// Sequence of a message; 0 for anything else.
     pub seq: u64,
@@ -39,18 +39,18 @@ pub struct Entry {
 /// Why an archive cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadArchive {
-    /// It ends too early.
+    /// The archive is truncated.
     #[error("EOF")]
     Short,
-    /// It has another format.
+    /// The data is not in the archive format.
     #[error("archive: invalid archive stream")]
     Invalid,
-    /// Its compression is damaged.
+    /// The S2 stream is corrupt.
     #[error("s2: corrupt input")]
     Corrupt,
 }
 
-/// Writes an archive; finished parts can be taken at any time.
+/// Writes an archive. Finished output can be taken at any time.
 pub struct Packer(Box<Writer<Vec<u8>>>);
 
 impl std::fmt::Debug for Packer {
@@ -76,7 +76,7 @@ impl Default for Packer {
 }
 
 impl Packer {
-    /// Goes on behind entries that another packer has written and paused after.
+    /// Creates a packer whose output continues that of a [paused](Self::pause) one.
     #[must_use]
     pub fn behind() -> Self {
         Self(Box::new(Writer::new(Vec::new())))
@@ -101,18 +101,18 @@ impl Packer {
         self.write(payload);
     }
 
-    /// Bytes that are ready to be taken.
+    /// Number of output bytes that [`Self::take`] would return.
     #[must_use]
     pub fn ready(&mut self) -> usize {
         self.0.get_mut().len()
     }
 
-    /// Takes the part that is ready.
+    /// Takes the finished output.
     pub fn take(&mut self) -> Vec<u8> {
         std::mem::take(self.0.get_mut())
     }
 
-    /// Gives the rest without ending the archive: another packer goes on [`behind`](Self::behind) it.
+    /// Returns the remaining output without ending the archive, so that another packer can [resume](Self::resume) it.
     #[must_use]
     pub fn pause(mut self) -> Vec<u8> {
         // Writing to memory cannot fail.

@@ -1,4 +1,4 @@
-//! Limits of batches: open ones per stream and per server, messages in one, and time without progress.
+//! Limits on atomic and fast batches: open batches per stream and per server, messages per batch, and the idle timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +8,7 @@ use crate::limits::{
     FAST_BATCHES_TOTAL_MAX,
 };
 
-/// Number of open batches that all streams of a server share.
+/// Counts open batches across all streams of a server, like a semaphore.
 #[derive(Debug)]
 pub struct Places {
     taken: AtomicUsize,
@@ -36,7 +36,7 @@ impl Places {
     }
 }
 
-/// Permit for one open batch, returned when it is dropped.
+/// Permit for one open batch, released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit(Arc<Places>);
 
@@ -46,23 +46,23 @@ impl Drop for Permit {
     }
 }
 
-/// Limits of open batches of one kind.
+/// Limits on the number of open batches of one kind.
 #[derive(Debug, Clone)]
 pub struct Room {
-    /// In a stream.
+    /// Maximum per stream.
     pub per_stream: usize,
-    /// In the server.
+    /// Permits shared by all streams of the server.
     pub total: Arc<Places>,
 }
 
-/// Limits of the batches of a stream.
+/// Batch limits of a stream.
 #[derive(Debug, Clone)]
 pub struct BatchLimits {
     /// Atomic batches.
     pub atomic: Room,
     /// Fast batches.
     pub fast: Room,
-    /// Most messages of an atomic batch.
+    /// Maximum number of messages in an atomic batch.
     pub messages_max: u64,
     /// Time without a message after which a batch is abandoned, nanoseconds.
     pub timeout_ns: u64,
@@ -84,7 +84,7 @@ impl Default for BatchLimits {
 }
 
 impl BatchLimits {
-    /// Changes the limits per stream and in total, for both kinds; `None` keeps them.
+    /// Sets the per-stream and per-server limits of both kinds of batch; `None` keeps the current value.
     #[must_use]
     pub fn with_rooms(mut self, per_stream: Option<usize>, total: Option<usize>) -> Self {
         for room in [&mut self.atomic, &mut self.fast] {
@@ -96,7 +96,7 @@ impl BatchLimits {
         self
     }
 
-    /// Replaces `before` by these limits; open batches still count.
+    /// Takes over the permit counters of `before`, so that batches that are already open count against the new limits.
     #[must_use]
     pub fn in_place_of(mut self, before: &Self) -> Self {
         for (room, before) in [(&mut self.atomic, &before.atomic), (&mut self.fast, &before.fast)] {
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!((limits.atomic.per_stream, limits.fast.per_stream), (7, 7));
         let place = limits.atomic.total.take().unwrap();
         assert!(limits.atomic.total.take().is_none());
-        // The other kind has places of its own.
+        // Fast batches have their own permits.
         assert!(limits.fast.total.take().is_some());
         drop(place);
         assert!(limits.atomic.total.take().is_some());

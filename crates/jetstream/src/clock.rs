@@ -3,7 +3,7 @@
 /// One reading of both clocks, taken by the driver once per round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Now {
-    /// Wall clock, nanoseconds since the Unix epoch. May jump; used for message timestamps and what is stored.
+    /// Wall clock, nanoseconds since the Unix epoch. May jump; used for message timestamps and persisted times.
     pub wall_ns: i64,
     /// Monotonic clock, nanoseconds since an arbitrary start. Never goes back; used for every timer.
     pub mono_ns: u64,

@@ -1,5 +1,5 @@
-//! Commands in a stream's log: all changes except messages, in a versioned binary format. Decoding arbitrary bytes
-//! gives a command or `None`.
+//! Commands in a stream's log: all changes except messages, in a versioned binary format. Decoding never panics on
+//! malformed input.
 
 use bytes::Bytes;
 use natterjack_jsapi::consumer::ConsumerConfig;
@@ -12,14 +12,14 @@ use crate::consumer::{Created, put, put_bytes, take, take_bytes};
 /// Version of the format.
 const VERSION: u8 = 1;
 
-/// One command.
+/// A log entry that is not a batch of messages.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
-    /// Another configuration.
+    /// Update the stream's configuration.
     Config(Box<StreamConfig>),
     /// Remove messages.
     Purge {
-        /// Only these subjects; empty is all.
+        /// Subject filter; empty matches everything.
         filter: String,
         /// Only before this sequence; 0 is no limit.
         up_to: u64,
@@ -28,7 +28,7 @@ pub enum Command {
     },
     /// Remove one message.
     Delete {
-        /// Its sequence.
+        /// Stream sequence.
         seq: u64,
         /// Overwrite its bytes.
         erase: bool,
@@ -38,25 +38,25 @@ pub enum Command {
         /// Ranges of sequences, both ends included.
         ranges: Vec<(u64, u64)>,
     },
-    /// A new consumer.
+    /// Create a consumer.
     ConsumerCreate(Box<Created>),
-    /// Another configuration of a consumer.
+    /// Update a consumer's configuration.
     ConsumerUpdate {
-        /// The consumer.
+        /// Consumer id.
         id: u32,
-        /// The configuration.
+        /// The new configuration.
         config: Box<ConsumerConfig>,
     },
     /// Delete a consumer.
     ConsumerDelete {
-        /// The consumer.
+        /// Consumer id.
         id: u32,
     },
     /// Pause or resume a consumer.
     ConsumerPause {
-        /// The consumer.
+        /// Consumer id.
         id: u32,
-        /// Until when.
+        /// End of the pause; `None` resumes.
         until: Option<GoTime>,
     },
     /// Skip sequences: the next message gets the one after `last`.
@@ -66,9 +66,9 @@ pub enum Command {
         /// Time stamp of what follows, nanoseconds.
         ts_ns: i64,
     },
-    /// Changes of consumers, and removals of messages that they have finished.
+    /// Consumer state changes (deliveries, acks), and removal of the messages that these release.
     Consumers {
-        /// Changes by consumer.
+        /// Encoded changes, by consumer id.
         changes: Vec<(u32, Vec<u8>)>,
         /// Ranges of sequences to remove, both ends included.
         remove: Vec<(u64, u64)>,
@@ -105,9 +105,9 @@ fn take_id(bytes: &mut &[u8]) -> Option<u32> {
     u32::try_from(take(bytes)?).ok()
 }
 
-/// Code of a wrapper around another command, with the last sequence that it relies on.
+/// Opcode of a wrapper that makes the following command conditional on the stream's last sequence.
 const COUNTING: u8 = 11;
-/// Size of the wrapper before the command, bytes.
+/// Size of that wrapper, bytes.
 const COUNTING_BYTES: usize = 2 + 8;
 
 impl Command {
@@ -120,13 +120,13 @@ impl Command {
         Bytes::from(out)
     }
 
-    /// The last sequence that an encoded command relies on, if it is wrapped.
+    /// Returns the last sequence that an encoded command expects, if it is conditional.
     pub(crate) fn counted_on(bytes: &[u8]) -> Option<Seq> {
         let mut rest = bytes.strip_prefix(&[VERSION, COUNTING])?;
         take(&mut rest).map(Seq)
     }
 
-    /// The command as bytes.
+    /// Encodes the command.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -190,10 +190,10 @@ impl Command {
         Bytes::from(out)
     }
 
-    /// The command in `bytes`, if they are one.
+    /// Decodes a command; `None` if it is malformed or unknown.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        // The wrapper's condition was checked before.
+        // The caller has already checked the condition.
         let bytes = match Self::counted_on(bytes) {
             Some(_) => bytes.get(COUNTING_BYTES..)?,
             None => bytes,

@@ -7,7 +7,7 @@ use jiff::{Timestamp, ToSpan as _};
 use natterjack_jsapi::{GoTime, Nanos};
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// A pattern that is not due within this many years never is.
+/// Search horizon, years. A pattern without a match in this time is invalid.
 const YEARS_MAX: i16 = 5;
 /// Longest pattern, bytes.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -24,11 +24,11 @@ pub(crate) enum BadSchedule {
 pub(crate) struct Due {
     /// The time, nanoseconds.
     pub(crate) at_ns: i64,
-    /// Whether it comes again.
+    /// Whether the schedule repeats.
     pub(crate) repeats: bool,
 }
 
-/// Whether this is a time zone. `Local` is the server's own, which is UTC.
+/// Whether `name` is a known time zone. `Local` is the server's zone, which is always UTC.
 pub(crate) fn is_time_zone(name: &[u8]) -> bool {
     std::str::from_utf8(name).is_ok_and(|name| zone_of(name).is_some() && !name.is_empty())
 }
@@ -82,7 +82,7 @@ pub(crate) fn next(pattern: &str, zone: &str, ts_ns: i64, now_ns: i64) -> Result
     })
 }
 
-/// The nearest whole second.
+/// Rounds to the nearest second.
 const fn rounded(ns: i64) -> i64 {
     ns.saturating_add(SECOND_NS / 2).div_euclid(SECOND_NS) * SECOND_NS
 }
@@ -290,7 +290,7 @@ mod tests {
                 "2026-11-20T15:00:00Z",
                 "2026-11-20T17:00:00Z",
             ),
-            // There is no half past two on this day in Berlin.
+            // 02:30 does not exist on this day in Berlin.
             (
                 "0 30 2 * * *",
                 "Europe/Berlin",

@@ -1,4 +1,4 @@
-//! Direct get: finds the messages for an answer. Sends nothing.
+//! Direct get: looks up the messages for a request and builds the response headers. Does no I/O.
 
 use std::ops::ControlFlow;
 
@@ -13,21 +13,21 @@ use crate::stream::push_header;
 /// Status line of an answer without messages.
 pub type Status = &'static str;
 
-/// The request cannot be answered.
+/// The request combines options that exclude each other.
 pub const BAD_REQUEST: Status = "408 Bad Request";
-/// A request without content.
+/// The request selects no message.
 pub const EMPTY_REQUEST: Status = "408 Empty Request";
-/// A request that is no JSON.
+/// The request is not valid JSON.
 pub const MALFORMED_REQUEST: Status = "408 Malformed Request";
 /// No such message.
 pub const NOT_FOUND: Status = "404 Message Not Found";
 const DAMAGED: Status = "500 Message Is Damaged";
-/// No such messages.
+/// No subject of a `multi_last` request has a message.
 pub const NO_RESULTS: Status = "404 No Results";
-/// Too many subjects.
+/// A `multi_last` request matches too many subjects.
 pub const TOO_MANY: Status = "413 Too Many Results";
 
-/// An answer.
+/// The result of a direct get.
 #[derive(Debug)]
 pub enum Answer {
     /// One message.
@@ -113,7 +113,8 @@ pub fn find(store: &mut dyn MsgStore, request: &MsgGet) -> Option<Message> {
     store.next(&filter_of(&request.next_by_subj)?, from)
 }
 
-/// Whether a request that [`find`] cannot answer names a damaged message. A client must not take that for a missing one.
+/// Whether a request for which [`find`] returns nothing names a damaged message. A client must not mistake that for a
+/// missing one.
 #[doc(hidden)]
 pub fn is_damaged(store: &mut dyn MsgStore, request: &MsgGet) -> bool {
     let seq = match request.last_by_subj.as_bytes() {
@@ -175,7 +176,7 @@ pub fn answer(store: &mut dyn MsgStore, request: &MsgGet, bytes_max: u64) -> Res
 /// Upper estimate of the protocol line and headers that an answer adds to a message, bytes.
 const OVERHEAD_BYTES: u64 = 512;
 
-/// Bytes left of a batch.
+/// Remaining byte budget of a batch.
 struct Budget {
     /// Rest of the request's `max_bytes`, which counts stored bytes.
     requested: u64,
@@ -280,7 +281,7 @@ pub fn headers(stream: &str, message: &Message, batch: Option<(u64, u64)>) -> Ve
     block
 }
 
-/// Status that ends several messages, with the number of pending ones.
+/// Builds the `204 EOB` status that ends a batch.
 #[must_use]
 pub fn end_of_batch(many: &Many, pending: u64) -> String {
     let last = many.messages.last().map_or(0, |m| m.seq().0);

@@ -13,9 +13,9 @@ pub struct ServerLimits {
     pub duplicate_window_ns: i64,
     /// Largest pull batch.
     pub max_request_batch: i64,
-    /// Most unacknowledged messages of a consumer.
+    /// Maximum `max_ack_pending` of a consumer.
     pub max_ack_pending: i64,
-    /// Consumers of a stream when neither stream nor account set a limit.
+    /// Maximum consumers per stream if neither the stream nor the account sets a limit.
     pub default_max_consumers: i64,
 }
 
@@ -30,10 +30,10 @@ impl Default for ServerLimits {
     }
 }
 
-/// The server and account around a stream.
+/// Settings of the server and the account that a stream runs in.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Environment {
-    /// Hash of the account in long ack subjects.
+    /// Hash of the account in v2 ack subjects.
     pub account_hash: String,
     /// JetStream domain, empty for none.
     pub domain: String,

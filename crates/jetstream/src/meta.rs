@@ -1,4 +1,4 @@
-//! Lists of streams: that of a single server, and in [`Registry`] that of a cluster. Does not know their content.
+//! Stream metadata: the local catalog of one server ([`Meta`]), and the meta state of a cluster ([`Registry`]).
 
 pub mod placement;
 mod registry;
@@ -18,23 +18,23 @@ pub use registry::{Applied, Assigned, CLUSTER_GROUP, Entry, Load, Origin, Regist
 
 /// Version of the format.
 const VERSION: u8 = 1;
-/// Version of a list that has templates.
+/// Version of a catalog with templates.
 const VERSION_TEMPLATES: u8 = 2;
-/// Version of a list that has replicas of a cluster's streams.
+/// Version of a catalog with replicas of clustered streams.
 const VERSION_REPLICAS: u8 = 3;
 /// Id of the meta group; streams have higher ones.
 pub const META_GROUP: GroupId = GroupId(1);
 
-/// An existing stream.
+/// A stream in the local catalog.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Assignment {
     /// Account it belongs to.
     pub account: String,
-    /// Its group, which is never reused.
+    /// The stream's group id, which is never reused.
     pub group: GroupId,
-    /// When it was created.
+    /// Creation time.
     pub created: GoTime,
-    /// Its first configuration; later ones are in its own log.
+    /// The initial configuration; updates are in the stream's own log.
     pub config: StreamConfig,
     /// The template that created it; empty for none.
     pub template: String,
@@ -49,7 +49,7 @@ pub struct TemplateOf {
     pub template: Template,
 }
 
-/// A change of the list.
+/// A change of the catalog's streams or templates.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Change {
     /// Create a stream.
@@ -62,7 +62,7 @@ pub enum Change {
     DeleteTemplate(String, String),
 }
 
-/// An entry in the log of a server's own list: a change of the list, or of its replicas of cluster groups.
+/// An entry in the log of the local catalog.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum LocalEntry {
@@ -118,7 +118,7 @@ fn take_group(bytes: &mut &[u8]) -> Option<GroupId> {
 }
 
 impl Change {
-    /// The change as bytes.
+    /// Encodes the change.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -148,7 +148,7 @@ impl Change {
         Bytes::from(out)
     }
 
-    /// The change in `bytes`, if they are one.
+    /// Decodes a change; `None` if it is malformed or unknown.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (head, mut rest) = bytes.split_first_chunk::<2>()?;
@@ -168,7 +168,7 @@ impl Change {
 }
 
 impl LocalEntry {
-    /// The entry as bytes.
+    /// Encodes the entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -187,7 +187,7 @@ impl LocalEntry {
         Bytes::from(out)
     }
 
-    /// The entry in `bytes`, if they are one.
+    /// Decodes an entry; `None` if it is malformed or unknown.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (head, mut rest) = bytes.split_first_chunk::<2>()?;
@@ -199,7 +199,7 @@ impl LocalEntry {
     }
 }
 
-/// The list of a server's streams.
+/// The local catalog: a server's streams, templates and replicas.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Meta {
     streams: BTreeMap<u32, Assignment>,
@@ -228,7 +228,7 @@ impl Meta {
         GroupId(self.next)
     }
 
-    /// Streams, in the order they were made.
+    /// Streams, in order of creation.
     pub fn streams(&self) -> impl Iterator<Item = &Assignment> {
         self.streams.values()
     }
@@ -304,10 +304,10 @@ impl Meta {
         }
     }
 
-    /// Encodes the list for a checkpoint.
+    /// Encodes the catalog for a checkpoint.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        // Without replicas, earlier versions can read the list.
+        // Use the older format if there are no replicas, so that earlier versions can read it.
         let has_replicas = !self.replicas.is_empty();
         let mut out = vec![if has_replicas {
             VERSION_REPLICAS

@@ -62,7 +62,7 @@ fn bound(max: Option<u64>) -> u64 {
 #[derive(Debug, Default)]
 pub struct Charge {
     limits: Vec<Arc<Usage>>,
-    /// How often each byte counts against the last of the limits, beyond once.
+    /// Replicas beyond the first, each of which counts against the last limit too.
     copies: u64,
     charged: u64,
 }
@@ -86,7 +86,7 @@ impl Charge {
         self
     }
 
-    /// Each limit, with what `bytes` of the stream count there.
+    /// Iterates over the limits, each with `bytes` scaled by the replicas that count against it.
     fn weighed(&self, bytes: u64) -> impl Iterator<Item = (&Usage, u64)> {
         let weight = |at: usize| {
             if at + 1 == self.limits.len() {
@@ -102,7 +102,7 @@ impl Charge {
     /// Checks whether `more` bytes are allowed.
     ///
     /// # Errors
-    /// The error of the first limit that is in the way.
+    /// The error of the first limit that would be exceeded.
     pub fn check(&self, more: u64) -> Result<(), ApiError> {
         for (limit, more) in self.weighed(more) {
             let more = if limit.lets_cross { 0 } else { more };

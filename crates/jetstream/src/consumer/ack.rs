@@ -1,4 +1,4 @@
-//! Acknowledgements: the consumer's state follows them, and the stream hears which messages are finished.
+//! Acknowledgements: updates the consumer's state and tells the stream which messages the consumer has released.
 
 use natterjack_jsapi::ack::{AckKind, AckSubject};
 use natterjack_jsapi::consumer::AckPolicy;
@@ -14,21 +14,21 @@ use crate::effect::Effects;
 /// Effects of an acknowledgement on the stream, beyond the consumer's own state.
 #[derive(Debug, Default)]
 pub(crate) struct Acked {
-    /// Messages this consumer has finished: ranges of sequences, both ends included.
+    /// Messages that this consumer no longer needs, as inclusive sequence ranges.
     pub(crate) let_go: Vec<(u64, u64)>,
-    /// Message the client acknowledged although the consumer does not wait for it. It was delivered before a reset, or
-    /// never: then this consumer may not remove it.
+    /// An acknowledged message that was not pending. Either it was delivered before a reset, or it was never delivered,
+    /// and then this consumer must not cause its removal.
     pub(crate) claimed: Option<u64>,
-    /// Whether the sender waits to hear that the effect is durable.
+    /// Whether the client expects a reply once the ack is durable.
     pub(crate) answer: bool,
 }
 
-/// The same for callers that use consumers without a [`StreamGroup`](crate::StreamGroup).
+/// Effects of an acknowledgement, for callers that use consumers without a [`StreamGroup`](crate::StreamGroup).
 #[derive(Debug, Default)]
 pub struct AckOutcome {
-    /// Messages the client has finished: ranges of sequences, both ends included.
+    /// Messages that the consumer no longer needs, as inclusive sequence ranges.
     pub let_go: Vec<(u64, u64)>,
-    /// Whether the sender waits to hear that the effect is durable.
+    /// Whether the client expects a reply once the ack is durable.
     pub answer: bool,
 }
 
@@ -52,7 +52,7 @@ const fn sequences(ack: &AckSubject<'_>) -> Pair {
 }
 
 impl Consumers {
-    /// A client acknowledges a delivery.
+    /// Handles an acknowledgement for consumer `id`.
     pub fn on_ack(
         &mut self,
         id: u32,
@@ -66,7 +66,7 @@ impl Consumers {
 }
 
 impl Consumer {
-    /// A client acknowledges a delivery.
+    /// Handles an acknowledgement of any kind: ack, next, nak, progress or term.
     pub(crate) fn on_ack(
         &mut self,
         now: Now,
@@ -124,8 +124,8 @@ impl Consumer {
             AckPolicy::None => return,
             AckPolicy::Explicit => {
                 self.last_acked_wall = Some(natterjack_jsapi::GoTime(now.wall_ns));
-                // A message at `max_deliver` is no longer pending, but its acknowledgement still counts. One from
-                // before a reset is unknown here, yet may be held for this consumer.
+                // A message at `max_deliver` is no longer pending, but its ack still counts. A message delivered before
+                // a reset is unknown here, although the stream may still retain it for this consumer.
                 if !self.state.pending.contains(sseq) && !self.state.redelivered.contains_key(&sseq) {
                     outcome.claimed = Some(sseq);
                     return;
@@ -149,7 +149,7 @@ impl Consumer {
                 }
                 self.last_acked_wall = Some(natterjack_jsapi::GoTime(now.wall_ns));
                 if sseq >= self.state.next_sseq {
-                    // Delivered before a reset and gone since: nothing is pending up to it.
+                    // Delivered before a reset and removed since, so nothing up to it is pending.
                     return;
                 }
                 self.done_up_to(sseq, outcome);
@@ -169,8 +169,8 @@ impl Consumer {
         self.runnable |= at_limit || !self.redeliver.is_empty();
     }
 
-    /// Notes the messages up to `sseq` that this consumer delivered. Others between them stay: on a work queue they
-    /// belong to another consumer, and a schedule waits for its time.
+    /// Releases the messages up to `sseq` that this consumer delivered. Other messages in that range stay: on a work
+    /// queue they belong to another consumer, and a schedule stays until it is due.
     fn done_up_to(&self, sseq: u64, outcome: &mut Acked) {
         let pending = self
             .state
@@ -178,7 +178,7 @@ impl Consumer {
             .iter()
             .map(|p| p.sseq)
             .take_while(|s| *s <= sseq);
-        // Messages delivered too often may lie below the floor.
+        // Messages at `max_deliver` may lie below the ack floor.
         let given_up = self.state.redelivered.range(..=sseq).map(|(s, _)| *s);
         let mut delivered: Vec<u64> = pending.chain(given_up).collect();
         delivered.sort_unstable();
@@ -250,7 +250,7 @@ impl Consumer {
         }
     }
 
-    /// Notes when a message was last delivered, or reported as in progress.
+    /// Records when a message was last delivered or reported as in progress.
     pub(crate) fn set_sent(&mut self, sseq: u64, now: Now) {
         if let Some(pending) = self.state.pending.get_mut(sseq) {
             pending.sent_ns = now.mono_ns;
@@ -301,7 +301,7 @@ mod tests {
     const ACK_WAIT: u64 = 30;
     const ID: u32 = 1;
     const START: Now = Now::at(1_000 * SECOND);
-    /// Five seconds after `START`, on a server whose monotonic clock has just begun.
+    /// Five seconds after `START`, on a server whose monotonic clock has just started.
     const LATER: Now = Now {
         wall_ns: START.plus(5 * SECOND).wall_ns,
         mono_ns: 0,
@@ -333,7 +333,8 @@ mod tests {
         consumers
     }
 
-    /// Delivers a message and runs `steps`. Returns the seconds that a new leader waits with the redelivery at `LATER`.
+    /// Delivers a message and runs `steps`. Returns how many seconds a leader elected at `LATER` waits before it
+    /// redelivers.
     fn wait_of_next_leader(steps: impl FnOnce(&mut Consumers)) -> u64 {
         let (disk, folder) = (SimDisk::default(), Path::new("/store"));
         disk.create_dir_all(folder).unwrap();

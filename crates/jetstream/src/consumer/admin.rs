@@ -1,4 +1,4 @@
-//! Administrators' requests to a consumer: pauses, pins taken away, starts over.
+//! Administrative operations on a consumer: pause, unpin, reset, and its replica count.
 
 use std::ops::ControlFlow;
 
@@ -22,7 +22,7 @@ pub(super) fn set_pause(config: &mut ConsumerConfig, until: Option<GoTime>) {
     }
 }
 
-/// Fits a consumer's own number of replicas to its stream: at most the stream's, and exactly that where acks remove
+/// Adjusts a consumer's explicit replica count to its stream: at most the stream's, and equal to it if acks remove
 /// messages.
 pub(crate) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
     let all = stream.num_replicas.max(1);
@@ -32,7 +32,7 @@ pub(crate) fn fit_replicas(config: &mut ConsumerConfig, stream: &StreamConfig) {
     }
 }
 
-/// Whether a consumer has a single replica on a replicated stream: by its own wish, or because it is ephemeral.
+/// Whether a consumer has a single replica on a replicated stream: by configuration, or because it is ephemeral.
 pub(super) fn has_one_replica(config: &ConsumerConfig, retention: Retention) -> bool {
     match config.num_replicas {
         0 => config.durable_name.is_empty() && retention == Retention::Limits,
@@ -40,7 +40,7 @@ pub(super) fn has_one_replica(config: &ConsumerConfig, retention: Retention) -> 
     }
 }
 
-/// Number of a consumer's replicas, on a stream with `all` of them.
+/// Effective replica count of a consumer on a stream with `stream_replicas` replicas.
 #[doc(hidden)]
 #[must_use]
 pub fn replicas(config: &ConsumerConfig, retention: Retention, all: i64) -> i64 {
@@ -52,7 +52,7 @@ pub fn replicas(config: &ConsumerConfig, retention: Retention, all: i64) -> i64 
 }
 
 impl Consumers {
-    /// Fits the consumers to a new configuration of their stream.
+    /// Adjusts the consumers' replica counts to a new stream configuration.
     pub(crate) fn fit_replicas(&mut self, stream: &StreamConfig) {
         for consumer in self.slots.iter_mut().flatten() {
             fit_replicas(&mut consumer.config, stream);
@@ -79,7 +79,7 @@ impl Consumers {
         }
     }
 
-    /// Takes the pin of a priority group away.
+    /// Unpins the pinned client of a consumer's priority group.
     pub fn unpin(&mut self, id: u32, now: Now, fx: &mut dyn Effects) {
         if let Some(consumer) = self.here_mut(id) {
             consumer.unpin(now, "admin", fx);
@@ -87,8 +87,8 @@ impl Consumers {
         self.touch(id, now);
     }
 
-    /// Acknowledges the messages up to `sseq` for a mirror or source, and returns them as ranges. They include those
-    /// whose deliveries a crash kept out of the log.
+    /// Acknowledges the messages up to `sseq` on behalf of a mirror or source, and returns them as ranges. Includes
+    /// messages whose deliveries were not logged because of a crash.
     pub(crate) fn ack_copied(
         &mut self,
         id: u32,
@@ -101,7 +101,7 @@ impl Consumers {
             return copied;
         };
         let state = &consumer.state;
-        // A later sequence is of a former stream with this name.
+        // A sequence beyond the end of the stream refers to an earlier stream of the same name.
         let is_news = state.floor.stream < sseq && sseq <= store.state().last_seq.0;
         if consumer.config.ack_policy != AckPolicy::FlowControl || !is_news {
             return copied;
@@ -130,7 +130,7 @@ impl Consumers {
         if let Some(consumer) = self.get_mut(id) {
             if consumer.config.ack_policy == AckPolicy::FlowControl {
                 let pending = consumer.state.pending.iter().map(|p| p.sseq);
-                // After an update of the filters, `next` says nothing about other subjects.
+                // After a filter update, `next` says nothing about subjects that no longer match.
                 let filters = &consumer.filters;
                 let is_wanted = |seq: &u64| store.load(Seq(*seq)).is_ok_and(|m| filters.matches(m.subject()));
                 let copied = pending.take_while(|seq| *seq < next).filter(is_wanted);
@@ -140,7 +140,7 @@ impl Consumers {
             consumer.change(delta::Change::Reset { next });
             consumer.urgent = true;
             if consumer.away {
-                // The server that delivers for it starts again too.
+                // A new epoch makes the remote owner reload the state too.
                 consumer.change(consumer.state.lead.again());
             }
         }
@@ -152,7 +152,7 @@ impl Consumers {
         if let Some(consumer) = self.get_mut(id) {
             let policy = consumer.config.ack_policy;
             consumer.state.apply(policy, delta::Change::Reset { next });
-            // Changes from before the reset that the log does not have are void.
+            // Unlogged changes from before the reset are obsolete.
             consumer.deltas.clear();
         }
         self.start_over(id, store, now);

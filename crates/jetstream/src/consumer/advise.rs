@@ -1,4 +1,4 @@
-//! Advisories and metrics of a consumer, made only if somebody subscribes to them.
+//! Advisories and metrics of a consumer. Their JSON is built only if the subject has interest.
 
 use natterjack_jsapi::advisory::{ADVISORY_PREFIX, METRIC_PREFIX, event, metric};
 use natterjack_jsapi::json::write::ObjectWriter;
@@ -10,11 +10,11 @@ use super::state::Pair;
 use crate::clock::Now;
 use crate::effect::Effects;
 
-/// Advisories of these kinds name the account.
+/// Prefix of the priority group advisory types, which include the account.
 const GROUP_KIND: &str = "consumer_group_";
 
 impl Consumer {
-    /// End of advisory subjects: `<stream>.<consumer>`.
+    /// Returns `<stream>.<consumer>`.
     fn path(&self) -> String {
         String::from_utf8_lossy(self.ack_prefix.get(self.path_at..).unwrap_or_default()).into_owned()
     }

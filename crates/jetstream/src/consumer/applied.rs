@@ -1,5 +1,5 @@
-//! Consumers as committed entries leave them, so that all replicas of a stream agree. The leader's live consumers run
-//! ahead of these.
+//! The committed state of a replicated stream's consumers. It depends only on log entries, so all replicas agree. The
+//! live [`Consumers`](crate::consumer::Consumers) on the serving server run ahead of it.
 
 mod groups;
 
@@ -15,7 +15,6 @@ use super::start::LastList;
 use super::{Created, GroupChange, Lead, State, delta};
 use crate::command::Command;
 
-/// One consumer.
 #[derive(Debug)]
 struct AppliedConsumer {
     name: String,
@@ -48,22 +47,21 @@ impl AppliedConsumer {
     }
 }
 
-/// All consumers of a replica.
+/// The committed state of all consumers of a stream.
 #[derive(Debug, Default)]
 pub(crate) struct Applied {
     next_id: u32,
     consumers: BTreeMap<u32, AppliedConsumer>,
-    /// Consumers that were ever handed to a named server.
+    /// Consumers whose owner is a specific server rather than the stream's leader.
     named: BTreeSet<u32>,
     /// Number of consumers that the API does not list.
     hidden: usize,
     pub(crate) groups: groups::Groups,
-    /// Time at which commands are applied.
+    /// Wall clock time at which the current command is applied.
     pub(crate) now: GoTime,
 }
 
 impl Applied {
-    /// Whether the stream has no consumers.
     pub(crate) fn is_empty(&self) -> bool {
         self.consumers.is_empty()
     }
@@ -73,7 +71,6 @@ impl Applied {
         self.consumers.len() - self.hidden
     }
 
-    /// Numbers of the consumers.
     pub(crate) fn ids(&self) -> impl Iterator<Item = u32> {
         self.consumers.keys().copied()
     }
@@ -83,7 +80,7 @@ impl Applied {
         self.consumers.get(&id).map(|consumer| consumer.state.lead)
     }
 
-    /// Consumers handed to `server`.
+    /// Consumers that were handed over to `server`.
     pub(crate) fn led_by(&self, server: u64) -> impl Iterator<Item = (u32, Lead)> {
         let named = self.named.iter().filter_map(|id| Some((*id, self.lead(*id)?)));
         named.filter(move |(_, lead)| lead.server == server)
@@ -94,21 +91,21 @@ impl Applied {
         let Some(consumer) = self.consumers.get(&id) else {
             return;
         };
-        // Without deliveries it was reset, which may not be committed yet.
+        // No deliveries means that the consumer was reset, and the reset may not be committed yet.
         if info.delivered.consumer_seq > 0 {
             info.delivered.last_active = info.delivered.last_active.or(consumer.activity.delivered);
             info.ack_floor.last_active = info.ack_floor.last_active.or(consumer.activity.acked);
         }
     }
 
-    /// Everything a server needs to begin to serve a consumer.
+    /// Returns the configuration and state that a server needs to start serving a consumer.
     pub(crate) fn created(&self, id: u32) -> Option<Created> {
         let mut bytes = Vec::new();
         self.consumers.get(&id)?.kept(id).encode(&mut bytes);
         take_created(&mut bytes.as_slice())
     }
 
-    /// Applies a committed command to the consumers. Returns those that another server serves from now on.
+    /// Applies a committed command. Returns the consumers whose owner changed.
     pub(crate) fn apply(&mut self, command: &Command) -> Vec<u32> {
         let mut moved = Vec::new();
         match command {
@@ -127,7 +124,7 @@ impl Applied {
             }
             Command::ConsumerDelete { id } => {
                 let gone = self.consumers.remove(id);
-                // The leader may have founded a group for it that is not committed.
+                // The leader may have proposed a group for this consumer that is not committed yet.
                 self.groups.has_news |= gone.as_ref().is_some_and(|gone| gone.config.num_replicas > 1);
                 self.hidden -= usize::from(gone.is_some_and(|gone| gone.config.direct));
                 self.named.remove(id);
@@ -173,7 +170,7 @@ impl Applied {
         self.hidden -= usize::from(before.is_some_and(|before| before.config.direct));
     }
 
-    /// Applies changes to a consumer. Returns whether another server serves it from now on.
+    /// Applies encoded changes to a consumer. Returns whether its owner changed.
     fn change(&mut self, id: u32, changes: &[u8]) -> bool {
         if let Some(change) = GroupChange::decode(changes) {
             return self.change_group(id, change);

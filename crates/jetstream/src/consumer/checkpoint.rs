@@ -1,4 +1,4 @@
-//! Encodes consumers for checkpoints. Decoding arbitrary bytes gives consumers or `None`, never a panic.
+//! Encodes consumers for checkpoints. Decoding never panics on malformed input.
 
 use natterjack_jsapi::consumer::ConsumerConfig;
 use natterjack_jsapi::{GoTime, json};
@@ -8,7 +8,7 @@ use super::start::LastList;
 use super::{Consumers, Created, Lead, State};
 use crate::clock::Now;
 
-/// State of a consumer in a checkpoint.
+/// One consumer in a checkpoint.
 pub(super) struct Kept<'a> {
     pub(super) id: u32,
     pub(super) name: &'a str,
@@ -33,9 +33,9 @@ impl Kept<'_> {
     }
 }
 
-/// Appends the optional end of a consumer's state: its [`Lead`], then the number of messages that a NAK delays, then the
-/// stream sequence and the end of the delay of each. Parts that are empty and last are left out, so that a state without
-/// them stays as released versions wrote it.
+/// Appends the optional tail of a consumer's state: its [`Owner`], the number of messages delayed by a NAK, then the
+/// stream sequence and the end of the delay of each. Empty trailing parts are omitted, so that a state without them
+/// stays as released versions wrote it.
 pub(super) fn encode_tail(state: &State, out: &mut Vec<u8>) {
     let delayed: Vec<_> = state.pending.iter().filter(|p| p.delayed_until != 0).collect();
     if state.lead != Lead::default() || !delayed.is_empty() {
@@ -61,7 +61,7 @@ pub(super) fn decode_tail(bytes: &mut &[u8], state: &mut State) {
     }
 }
 
-/// Reads what [`Kept::encode`] wrote.
+/// Reads what [`CheckpointEntry::encode`] wrote.
 pub(super) fn take_created(bytes: &mut &[u8]) -> Option<Created> {
     Some(Created {
         id: u32::try_from(take(bytes)?).ok()?,

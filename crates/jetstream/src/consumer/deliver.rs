@@ -1,5 +1,5 @@
-//! Choosing the next message and handing it over. Redeliveries go first; new messages wait while too many are
-//! unacknowledged.
+//! Selects the next message and delivers it. Redeliveries go first; new messages wait while `max_ack_pending` is
+//! reached.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
@@ -12,7 +12,7 @@ use crate::effect::{Delivery, Effects, Handed};
 
 /// Replay does not wait for gaps between messages that are shorter than this, nanoseconds.
 const REPLAY_GAP_NS: u64 = 1_000_000;
-/// Delay before a receiver without room is tried again, nanoseconds.
+/// Retry delay after a receiver applied backpressure, nanoseconds.
 const FULL_RECEIVER_NS: u64 = 2_000_000;
 
 /// Longest wait for the repair of a damaged message, nanoseconds. Other replicas may have lost it too.
@@ -20,7 +20,7 @@ const REPAIR_WAIT_NS: u64 = 60_000_000_000;
 /// Delay before a damaged message is read again, nanoseconds.
 const REPAIR_POLL_NS: u64 = 250_000_000;
 
-/// A header block with nothing in it.
+/// An empty header block.
 const NO_HEADERS: &[u8] = b"NATS/1.0\r\n\r\n";
 
 /// The message to deliver next, with its delivery count.
@@ -32,7 +32,7 @@ struct Next {
 /// Why a consumer stops delivering for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stopped {
-    /// Nothing can be delivered until an event comes.
+    /// Nothing can be delivered until the next event.
     Idle,
     /// The consumer has used its share of this round.
     Budget,
@@ -46,7 +46,7 @@ pub(crate) struct Scratch {
 }
 
 impl Consumer {
-    /// Delivers messages that are ready, at most `budget`.
+    /// Delivers at most `budget` messages. Also returns the messages that delivery released (`ack_policy: none`).
     pub(crate) fn deliver(
         &mut self,
         now: Now,
@@ -158,7 +158,7 @@ impl Consumer {
         }
         let from = self.looked_to();
         let found = store.next(&self.filters, Seq(from));
-        // The search passes over damaged messages, whose subjects may be unknown.
+        // The search skips damaged messages, whose subjects may be unknown.
         let skipped = from..found.as_ref().map_or(u64::MAX, |message| message.seq().0);
         if self.repair_until > Some(now.mono_ns)
             && !skipped.is_empty()
@@ -193,7 +193,7 @@ impl Consumer {
         Some(Next { message, count: 1 })
     }
 
-    /// The ack subject of a delivery.
+    /// Writes the ack subject of a delivery to `out`.
     fn write_reply(&self, next: &Next, pending: u64, out: &mut Vec<u8>) {
         out.clear();
         let ack = AckSubject {
@@ -210,7 +210,7 @@ impl Consumer {
         ack.encode_behind(&self.ack_prefix, out);
     }
 
-    /// Hands a message to the next request or to the deliver subject; `false` when nobody takes it.
+    /// Sends a message to the next pull request or to the deliver subject. Returns `false` if it was not sent.
     fn hand_over(&mut self, now: Now, next: &Next, fx: &mut dyn Effects, scratch: &mut Scratch) -> bool {
         let message = &next.message;
         let fresh = next.count == 1;
@@ -228,7 +228,7 @@ impl Consumer {
             crate::stream::push_header(&mut scratch.extra, "Nats-Msg-Size", size.as_bytes());
         }
         let body = if headers_only {
-            // The headers that replace the payload count.
+            // With `headers_only`, the added headers count towards the size.
             message.headers().len().max(NO_HEADERS.len()) + scratch.extra.len()
         } else {
             message.body().len()
@@ -236,7 +236,7 @@ impl Consumer {
         let size = (message.subject().len() + scratch.reply.len() + body) as u64;
         let request = if self.is_push() {
             if self.is_over_rate(now, size) {
-                // The pending count is fixed when the message begins to wait.
+                // Freeze the pending count at the time the message starts to wait.
                 self.held_pending = Some(pending).filter(|_| fresh);
                 return false;
             }

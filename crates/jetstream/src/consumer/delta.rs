@@ -1,26 +1,26 @@
-//! Changes of a consumer's state as compact operations. The leader writes them to the log; restarts and followers read
-//! them. Decoding stops at bytes it does not know.
+//! Compact encoding of consumer state changes. The serving server logs them; followers and recovery replay them.
+//! Decoding stops at an unknown opcode.
 
-/// One change.
+/// One change of a consumer's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     /// A message was delivered: stream sequence, consumer sequence, delivery count.
     Deliver { sseq: u64, cseq: u64, count: u64 },
-    /// The consumer has passed over all messages before `sseq`.
+    /// The consumer has skipped all messages before `sseq`.
     Next { sseq: u64 },
-    /// A message was acknowledged or given up.
+    /// A message was acknowledged or terminated.
     Ack { sseq: u64 },
     /// Everything up to a message was acknowledged.
     AckAll { sseq: u64, cseq: u64 },
     /// A message reached `max_deliver` and is no longer pending.
     Exceeded { sseq: u64, count: u64 },
-    /// A pending message has left the stream.
+    /// A pending message was removed from the stream.
     Gone { sseq: u64 },
-    /// The state starts over at a sequence.
+    /// The consumer was reset to start at `next`.
     Reset { next: u64 },
-    /// Nothing before a sequence is in the stream any more.
+    /// The stream has no messages before `first` any more.
     Purged { first: u64 },
-    /// The consumer was handed to `server`, or to the stream's leader if that is 0. `epoch` counts such changes.
+    /// The consumer was handed over to `server`, or to the stream's leader if that is 0. `epoch` counts handovers.
     Lead { server: u64, epoch: u64 },
     /// The stream's leader has accepted report `n` of the serving server.
     Told { n: u64 },
@@ -51,7 +51,6 @@ fn take(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 impl Change {
-    /// Appends the change.
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         let (op, fields): (u8, [u64; 3]) = match self {
             Self::Deliver { sseq, cseq, count } => (1, [sseq, cseq, count]),
@@ -81,7 +80,7 @@ const fn fields_of(op: u8) -> usize {
     }
 }
 
-/// The changes in `bytes`.
+/// Decodes the changes in `bytes`.
 pub(crate) fn iterate(mut bytes: &[u8]) -> impl Iterator<Item = Change> {
     std::iter::from_fn(move || {
         let (op, rest) = bytes.split_first()?;

@@ -10,7 +10,7 @@ use crate::clock::Now;
 use crate::effect::Effects;
 
 impl Consumers {
-    /// A message was stored.
+    /// Wakes the consumers whose filters match a newly stored message.
     pub fn on_stored(&mut self, seq: Seq, subject: &[u8]) {
         let (slots, runnable) = (&mut self.slots, &mut self.runnable);
         #[cfg(test)]
@@ -37,7 +37,7 @@ impl Consumers {
         self.filtered.for_each_match(subject, wake);
     }
 
-    /// A message left the stream.
+    /// Handles the removal of a message from the stream. `quiet` suppresses advisories.
     pub fn on_removed(&mut self, now: Now, seq: Seq, subject: &[u8], quiet: bool, fx: &mut dyn Effects) {
         if self.is_empty() {
             return;
@@ -66,7 +66,7 @@ impl Consumers {
         }
     }
 
-    /// The stream was purged: messages that match `purged`, or all of them.
+    /// Handles a purge of the subjects that match `purged`, or of the whole stream.
     pub fn on_purged(&mut self, purged: Option<&Filter>, store: &mut dyn MsgStore, now: Now) {
         let state = store.state();
         let left = purged.map(|filter| {
@@ -93,7 +93,8 @@ impl Consumers {
         }
     }
 
-    /// Message `seq` rolled up `subject`, or the whole stream. `first` is the stream's first sequence now.
+    /// Handles a rollup of `subject`, or of the whole stream, by message `seq`. `first` is the stream's new first
+    /// sequence.
     pub fn on_rolled_up(&mut self, seq: Seq, subject: Option<&[u8]>, first: Seq, now: Now) {
         let mut concerned = self.unfiltered.clone();
         match subject {
@@ -114,7 +115,7 @@ impl Consumers {
         }
     }
 
-    /// Takes a pull request.
+    /// Handles a pull request.
     pub fn on_pull(&mut self, id: u32, now: Now, reply: &[u8], body: &[u8], fx: &mut dyn Effects) {
         if let Some(consumer) = self.here_mut(id) {
             consumer.on_pull(now, reply, body, fx);
@@ -122,7 +123,7 @@ impl Consumers {
         self.touch(id, now);
     }
 
-    /// Takes an acknowledgement of a delivery.
+    /// Handles an acknowledgement, if the consumer is served here.
     pub(crate) fn acknowledge(
         &mut self,
         id: u32,
@@ -140,7 +141,7 @@ impl Consumers {
         outcome
     }
 
-    /// Takes a client's answer to flow control.
+    /// Handles a client's reply to a flow control request.
     pub fn on_flow_reply(&mut self, id: u32, subject: &[u8], now: Now) {
         if let Some(consumer) = self.here_mut(id) {
             consumer.on_flow_reply(subject);
@@ -156,7 +157,7 @@ impl Consumers {
         self.touch(id, now);
     }
 
-    /// The deliver subject of a push consumer gained or lost its interest.
+    /// Handles a change of interest in a push consumer's deliver subject.
     pub fn on_interest(&mut self, id: u32, now: Now, has: bool) {
         if let Some(consumer) = self.here_mut(id) {
             consumer.on_interest(now, has);

@@ -8,7 +8,7 @@ use super::Consumers;
 use super::machine::{Consumer, wall_ns};
 use crate::clock::Now;
 
-/// A refused pull request explains a consumer's silence for this long, nanoseconds.
+/// How long a rejected pull request is reported as a reason, nanoseconds.
 const REFUSED_NS: u64 = 60_000_000_000;
 
 /// A reason why a consumer delivers nothing.
@@ -19,11 +19,11 @@ pub struct Reason {
     pub name: &'static str,
     /// The reason, with the figures of this consumer.
     pub text: String,
-    /// The way out.
+    /// How to resolve it.
     pub advice: &'static str,
 }
 
-/// `count` things, such as "1 message" or "2 messages".
+/// Formats a count with its noun, such as "1 message" or "2 messages".
 fn number(count: usize, one: &str) -> String {
     format!("{count} {one}{}", if count == 1 { "" } else { "s" })
 }
@@ -48,8 +48,8 @@ impl Consumers {
 }
 
 impl Consumer {
-    /// Time stamp of the next message to deliver. Keeps the scan position for deliveries, so that repeated questions
-    /// scan a stretch without matches only once.
+    /// Timestamp of the next message to deliver. Saves the scan position, so that repeated calls and the next delivery
+    /// do not rescan messages that do not match.
     pub(crate) fn next_ts_ns(&mut self, store: &dyn MsgStore) -> Option<i64> {
         if self.num_pending == 0 {
             let mut due = self
@@ -171,7 +171,7 @@ impl Consumer {
         self.num_pending == 0 && self.redeliver.is_empty()
     }
 
-    /// Delays of NAKs hold the only messages that could go.
+    /// The only deliverable messages are delayed by NAKs.
     fn delayed(&self, now: Now) -> Option<Reason> {
         if !self.is_done() && !self.is_at_limit() {
             return None;
@@ -222,7 +222,7 @@ impl Consumer {
         })
     }
 
-    /// Replay speed, rate limit or a receiver without room holds the next message back.
+    /// Replay at original speed, the rate limit or backpressure from the receiver delays the next message.
     fn held_back(&self, now: Now) -> Option<Reason> {
         let left = self
             .hold_until

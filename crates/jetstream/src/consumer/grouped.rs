@@ -1,5 +1,5 @@
-//! A consumer's own raft group, as its stream's log describes it. The group logs deliveries and acks; the stream's log
-//! founds and ends the group, and gets a summary of its state at intervals.
+//! Data types for a consumer's own raft group. The group logs deliveries and acks; the stream's log creates and ends
+//! the group, and receives periodic summaries of its state. The protocol is described in `group/groups/mod.rs`.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 use natterjack_jsapi::stream::{Retention, StreamConfig};
@@ -10,9 +10,9 @@ use super::delta::{self, Change};
 use super::start::LastList;
 use super::{Lead, State};
 
-/// Stands for the consumer's own group where a server is named.
+/// Used in place of a server id when the consumer's own group serves it.
 pub(crate) const OWN_GROUP: u64 = u64::MAX;
-/// Position that all members of a new group start from.
+/// Log position from which all members of a new group start.
 pub const FOUNDED: LogId = LogId {
     term: 1,
     index: LogIndex(1),
@@ -20,8 +20,8 @@ pub const FOUNDED: LogId = LogId {
 /// First byte of a [`GroupChange`]; no [`Change`] begins with it.
 const CODE: u8 = 12;
 
-/// Size of the group that a consumer gets, if its stream's group does not fit. Acks of other retentions remove messages,
-/// which the stream's leader decides, and a single replica has nobody to agree with.
+/// Size of the consumer's own group; `None` if it uses its stream's group. Only limits retention qualifies: otherwise
+/// acks remove messages, which the stream's leader decides. A single replica needs no consensus.
 pub(crate) fn own_replicas(config: &ConsumerConfig, stream: &StreamConfig) -> Option<usize> {
     let is_for_copies = config.direct || config.sourcing || config.ack_policy == AckPolicy::FlowControl;
     let is_apart =
@@ -35,15 +35,15 @@ pub(crate) fn own_replicas(config: &ConsumerConfig, stream: &StreamConfig) -> Op
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerGroup {
-    /// Tells the group from all others of the stream.
+    /// Random id, unique among the stream's current groups.
     pub token: u32,
-    /// Its members, which never change. The first is to lead first.
+    /// Server ids of the members, which never change. The first is the preferred initial leader.
     pub servers: Vec<u64>,
-    /// The server that last said that it serves the consumer.
+    /// The server that most recently reported that it serves the consumer.
     pub leader: u64,
     /// Position of the last summary in the group's log.
     pub at: LogId,
-    /// Set once the group is to end: a server that the next group must not have, or 0.
+    /// Set once the group is closing: a server to exclude from the next group, or 0.
     pub closing: Option<u64>,
 }
 
@@ -64,7 +64,6 @@ fn take_token(bytes: &mut &[u8]) -> Option<u32> {
 }
 
 impl ConsumerGroup {
-    /// A group that has no entries yet.
     pub(crate) fn new(token: u32, servers: Vec<u64>) -> Self {
         Self {
             token,
@@ -96,20 +95,21 @@ impl ConsumerGroup {
     }
 }
 
-/// State of a consumer as the entries of its own group leave it.
+/// The replicated state of a consumer's own group.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress {
     pub(crate) state: State,
     /// Highest stream sequence that the group has delivered.
     delivered: u64,
-    /// Entry of the stream's log that a server must have applied to serve: it would take later messages for deleted.
+    /// Index in the stream's log that a server must have applied before it serves. Otherwise it would treat delivered
+    /// messages that it does not have yet as deleted.
     pub(crate) needs: LogIndex,
     /// Whether the group has ended. Later entries are void.
     pub(crate) is_sealed: bool,
 }
 
 impl Progress {
-    /// Continues from the `state` in the stream's log, as of entry `needs`.
+    /// Starts from the consumer's `state` in the stream's log at `min_stream_index`.
     pub(crate) fn from_stream(state: &State, needs: LogIndex) -> Self {
         let state = State {
             lead: Lead::default(),
@@ -161,32 +161,32 @@ impl Progress {
     }
 }
 
-/// Committed state of a group, from one of its members.
+/// A copy of a group's committed state, sent by one of its members to the stream's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) at: LogId,
-    /// The member if it serves the consumer, else 0.
+    /// The sender if it serves the consumer, else 0.
     pub(crate) leader: u64,
-    /// An encoded [`Progress`]. A sealed one ends the group.
+    /// An encoded [`GroupState`]. A sealed state ends the group.
     pub(crate) progress: Vec<u8>,
 }
 
-/// A step in the life of a group.
+/// A step in the lifecycle of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// The group takes the consumer over on these servers.
+    /// Creates the group on these servers; it takes over the consumer.
     Found(Vec<u64>),
     Sum(Summary),
-    /// The group is to seal its log, see [`ConsumerGroup::closing`].
+    /// Asks the group to seal its log, see [`ConsumerGroup::closing`].
     Close {
         without: u64,
     },
-    /// The stream takes the consumer back as of the last summary, since the group does not answer.
+    /// Ends a group that did not seal its log in time. The consumer continues from the last summary.
     End,
 }
 
-/// A record among the changes of a consumer in its stream's log. It is void unless the consumer has the group `token`, or
-/// gets it by this record.
+/// A lifecycle record, stored among the consumer's changes in the stream's log. Except for `Create`, it is void unless
+/// the consumer's current group has this `token`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GroupChange {
     pub(crate) token: u32,
@@ -217,7 +217,7 @@ impl GroupChange {
         out
     }
 
-    /// Reads a record; `None` for deliveries and acks.
+    /// Decodes a record; `None` if `bytes` are ordinary consumer changes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = &mut bytes.strip_prefix(&[CODE])?;
         let token = take_token(bytes)?;

@@ -1,4 +1,15 @@
-//! Moves waiting pull requests to the server that serves a consumer next, and pauses deliveries before such a move.
+//! Handover of waiting pull requests when another server starts to serve a consumer.
+//!
+//! Pull requests live in memory and are never logged. The driver transports them, in one of two ways:
+//!
+//! - Orderly handover: the old server pauses deliveries, commits its changes, and passes the requests to
+//!   [`Effects::hand_over_pulls`]. The successor continues them with [`Consumers::adopt_pulls`]. If there is no
+//!   successor, they end with `409 Leadership Change`.
+//! - Crash: the successor has only the copies from [`Consumers::waiting_pulls`] that were sent to it earlier. These lag
+//!   behind the deliveries, so continuing them could send a client more messages than it asked for.
+//!   [`Consumers::recover_pulls`] therefore ends most of them with a status, and the clients pull again.
+//!
+//! A pause has a deadline, so deliveries resume if a handover never completes.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig};
 
@@ -8,7 +19,7 @@ use super::{Consumers, MOVED};
 use crate::clock::Now;
 use crate::effect::Effects;
 
-/// The waiting pull requests of one consumer, apart from the server that received them.
+/// The waiting pull requests of one consumer, detached from the server that received them.
 #[derive(Debug, Clone, Default)]
 pub struct WaitingPulls(pub(super) Vec<Waiting>);
 
@@ -104,7 +115,7 @@ impl WaitingPulls {
 }
 
 impl Consumers {
-    /// A copy of the requests that wait at a consumer; `None` unless it is served here.
+    /// Copies the waiting requests of a consumer; `None` unless it is served here.
     #[must_use]
     pub fn waiting_pulls(&self, id: u32) -> Option<WaitingPulls> {
         let consumer = self.get(id).filter(|consumer| !consumer.away)?;
@@ -118,8 +129,8 @@ impl Consumers {
             .is_some_and(|consumer| consumer.waiting.iter().any(|pull| pull.reply == reply))
     }
 
-    /// Whether a request for one message may be served again, although a crashed server may have served it. A message that the
-    /// client did not want must then come again.
+    /// Whether a request for one message may be served again although a crashed server may already have served it. That
+    /// is safe only if a surplus message, which the client ignores, will be redelivered.
     #[doc(hidden)]
     #[must_use]
     pub fn may_repeat_pull(&self, id: u32, reply: &[u8]) -> bool {
@@ -128,12 +139,12 @@ impl Consumers {
         self.config(id).is_some_and(redelivers) && !self.has_pull(id, reply)
     }
 
-    /// Handles the copies of a crashed server's requests, so that official clients go on at once:
+    /// Handles the copies of a crashed server's requests, so that the official clients continue at once:
     ///
-    /// - nats-py's `fetch` of one message ignores every status, so such requests continue where they [may](Self::may_repeat_pull).
-    ///   Its `fetch` of several ends at a second status.
-    /// - An ordered consumer of nats.js starts over at a repeated delivery, and then stalls if it had a request open. So it gets a
-    ///   message in place of the 408, and pulls after that.
+    /// - nats-py's `fetch` of one message ignores every status, so such requests continue if that is
+    ///   [safe](Self::may_repeat_pull). Its `fetch` of several messages ends at a second status.
+    /// - An ordered consumer of nats.js resets itself on a repeated delivery, and then stalls if it had a request open.
+    ///   So it gets a message instead of the 408, and pulls after that.
     #[doc(hidden)]
     pub fn recover_pulls(&mut self, id: u32, pulls: WaitingPulls, now: Now, fx: &mut dyn Effects) {
         let is_single = |pull: &Waiting| pull.left == 1 && pull.delivered == 0 && pull.heartbeat == 0;
@@ -143,7 +154,7 @@ impl Consumers {
             config.ack_policy == AckPolicy::None && config.durable_name.is_empty() && config.num_replicas == 1
         });
         let gets_message = |pull: &Waiting| is_ordered && pull.heartbeat > 0;
-        // An ordered consumer has one client. `unnamed` keeps that message out of later statuses.
+        // An ordered consumer has one client. `implicit_batch` keeps that message out of later statuses.
         let last = ended.iter().rfind(|pull| gets_message(pull)).cloned();
         continued.extend(last.map(|pull| Waiting {
             left: 1,
@@ -168,7 +179,7 @@ impl Consumers {
         self.touch(id, now);
     }
 
-    /// Stops the deliveries of a consumer until `until_ns`, monotonic, and has its changes logged without delay.
+    /// Pauses a consumer's deliveries until `until_ns`, monotonic, and marks its unlogged changes as urgent.
     pub fn pause_deliveries(&mut self, id: u32, until_ns: u64, now: Now) {
         if let Some(consumer) = self.here_mut(id) {
             consumer.hold_until = consumer.hold_until.max(until_ns);

@@ -1,6 +1,17 @@
-//! Which server delivers for a consumer. Usually the stream's leader does; a step-down hands the consumer to another
-//! replica, which reports its deliveries and acks to the leader. Each hand-over begins a new epoch, and reports of
-//! older epochs are void.
+//! Consumer ownership: which server serves (delivers for) a consumer of a replicated stream.
+//!
+//! The owner is the stream's leader by default. It can also be a follower, which reports deliveries and acks to the
+//! leader, or the leader of the consumer's own raft group. The [`Owner`] is part of the committed consumer state, so it
+//! survives restarts and changes of the stream's leader.
+//!
+//! A handover works as follows:
+//!
+//! 1. The stream's leader stops serving the consumer and proposes [`Change::Handover`] with the next epoch.
+//! 2. A follower that owned the consumer stops when it applies that entry.
+//! 3. The new owner starts from the committed state, with fresh ack waits.
+//!
+//! The leader accepts reports only from the current owner in the current epoch. A former owner may deliver a little
+//! longer, but none of that is logged and it confirms no ack. Such messages are delivered again.
 
 use natterjack_jsapi::GoTime;
 use natterjack_store::MsgStore;
@@ -11,27 +22,27 @@ use super::{Consumers, Created, OWN_GROUP, State};
 use crate::clock::Now;
 use crate::effect::{Effects, Silent};
 
-/// Status for clients of a consumer that goes to another server.
+/// Status for the pull requests of a consumer that moves to another server.
 pub(crate) const MOVED: &str = "409 Leadership Change";
 
-/// The server that serves a consumer, as the log has it.
+/// The server that serves a consumer, according to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Lead {
-    /// Server number; 0 stands for the stream's leader, and [`OWN_GROUP`] for that of the consumer's group.
+    /// Server id; 0 stands for the stream's leader, and [`OWN_GROUP`] for the leader of the consumer's own group.
     pub(crate) server: u64,
-    /// Number of hand-overs so far.
+    /// Number of handovers so far.
     pub(crate) epoch: u64,
     /// Number of the last report that the leader accepted.
     pub(crate) told: u64,
 }
 
 impl Lead {
-    /// Whether a server other than `me` serves.
+    /// Whether the consumer was handed over to a server other than `me`, or to its own group.
     pub(crate) const fn is_elsewhere(self, me: u64) -> bool {
         self.server != 0 && self.server != me
     }
 
-    /// A hand-over to the same server, which begins a new epoch.
+    /// Returns a handover to the same server, which only starts a new epoch.
     pub(crate) const fn again(self) -> Change {
         Change::Lead {
             server: self.server,
@@ -39,7 +50,6 @@ impl Lead {
         }
     }
 
-    /// Appends the server, the epoch and the number of the last report.
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         put(out, self.server);
         put(out, self.epoch);
@@ -66,41 +76,44 @@ pub(crate) struct ConsumerReport {
     pub(crate) consumer: u32,
     /// Epoch in which the sender serves the consumer.
     pub(crate) epoch: u64,
-    /// Number of the report.
+    /// Sequence number of the report.
     pub(crate) n: u64,
-    /// Whether this is the sender's first report in its epoch; its number is random then.
+    /// Whether this is the sender's first report in this epoch, which has a random number.
     pub(crate) begins: bool,
     /// Changes of the consumer's state.
     pub(crate) changes: Vec<u8>,
 }
 
 impl Consumers {
-    /// Sets this server's number. To be called before consumers are added.
+    /// Sets this server's id. Call before adding consumers.
     pub(crate) const fn set_server(&mut self, me: u64) {
         self.me = me;
     }
 
-    /// The other server that serves a consumer, if this one does not; `u64::MAX` for the leader of its own group.
+    /// The remote server that serves a consumer, or `u64::MAX` for the leader of its own group; `None` if it is served
+    /// here.
     #[must_use]
     pub fn served_by(&self, id: u32) -> Option<u64> {
         let consumer = self.get(id).filter(|c| c.away)?;
         Some(consumer.state.lead.server)
     }
 
-    /// Since when this server serves a consumer.
+    /// When this server started to serve a consumer.
     #[must_use]
     pub fn served_since(&self, id: u32) -> GoTime {
         self.get(id).map_or(GoTime::ZERO, |c| c.since)
     }
 
-    /// Consumers served elsewhere, each with its server; 0 is for one that this server is about to serve.
+    /// Consumers that followers serve, each with its server; 0 if a handover to this server is not committed yet. Omits
+    /// consumers with their own group.
     pub fn away(&self) -> impl Iterator<Item = (u32, u64)> {
         let away = self.slots.iter().flatten().filter(|c| c.away);
         let away = away.map(|c| (c.id, c.state.lead.server));
         away.filter(|(_, server)| *server != OWN_GROUP)
     }
 
-    /// Hands a consumer to `server`, 0 for the stream's leader, once that is committed. Nobody delivers until then.
+    /// Hands a consumer over to `server`, 0 for the stream's leader. Stops serving it here at once; the new owner
+    /// starts after the commit.
     pub(crate) fn hand_over(&mut self, id: u32, server: u64, now: Now, fx: &mut dyn Effects) {
         let Some(consumer) = self.get_mut(id).filter(|c| c.state.lead.server != OWN_GROUP) else {
             return;
@@ -114,14 +127,15 @@ impl Consumers {
         self.touch(id, now);
     }
 
-    /// Adds a new epoch to the reset of a consumer that another server serves, so that this server starts again.
+    /// Appends a new epoch to the reset of a remotely served consumer, so that its owner reloads the state.
     pub(crate) fn put_again(&self, id: u32, change: &mut Vec<u8>) {
         if let Some(consumer) = self.get(id).filter(|c| c.away) {
             consumer.state.lead.again().encode(change);
         }
     }
 
-    /// Applies the report of a server that serves a consumer. Returns `false` if the report is old or void.
+    /// Applies the report of follower `from`. Returns `false` if it is a duplicate, out of order, or not from the
+    /// current owner and epoch.
     pub(crate) fn take_told(&mut self, from: u64, told: &ConsumerReport, now: Now) -> bool {
         let Some(consumer) = self.get_mut(told.consumer).filter(|c| c.away) else {
             return false;
@@ -147,13 +161,13 @@ impl Consumers {
         true
     }
 
-    /// Follows a committed hand-over: a consumer that comes to this server starts from its committed state.
+    /// Applies a committed handover. A consumer that moves to this server starts from its committed state.
     pub(crate) fn follow_lead(&mut self, lead: Lead, created: &Created, store: &mut dyn MsgStore, now: Now) {
         let me = self.me;
         let Some(consumer) = self.get_mut(created.id) else {
             return;
         };
-        // A later change may be on its way.
+        // A later handover is already in flight.
         if consumer.state.lead.epoch > lead.epoch {
             return;
         }
@@ -165,12 +179,12 @@ impl Consumers {
         }
     }
 
-    /// Begins to serve a consumer from its committed state.
+    /// Starts serving a consumer from its committed state.
     pub(crate) fn begin(&mut self, created: &Created, store: &mut dyn MsgStore, now: Now) {
         let known = self.changed.len();
         self.apply_delete(created.id, "", &mut Silent);
         self.apply_create(created, store, now);
-        // Nothing is announced: the consumer itself did not change.
+        // The consumer was only reloaded, so do not report it as deleted and created.
         self.changed.truncate(known);
         if let Some(consumer) = self.get_mut(created.id) {
             consumer.away = false;
@@ -179,14 +193,14 @@ impl Consumers {
         self.moved.push(created.id);
     }
 
-    /// Notes that a consumer's changes go to its own group from now on, so that reports of followers are void.
+    /// Makes the consumer's own group its owner, so that reports from followers are ignored from now on.
     pub(crate) fn give_to_group(&mut self, id: u32) {
         if let Some(consumer) = self.get_mut(id) {
             consumer.state.lead = consumer.state.lead.passed_to(OWN_GROUP);
         }
     }
 
-    /// Stops serving a consumer, and keeps it as one that its group serves.
+    /// Stops serving a consumer for its own group, but keeps it as a remote consumer. Used on the stream's leader.
     pub(crate) fn leave_to_group(&mut self, id: u32, line: &str, fx: &mut dyn Effects) {
         if let Some(consumer) = self.get_mut(id) {
             consumer.end_all(line, true, fx);
@@ -198,7 +212,7 @@ impl Consumers {
         }
     }
 
-    /// Takes the `state` of a summary for a consumer that its group serves elsewhere.
+    /// Copies the `state` of a summary to a consumer that its group serves on another server.
     pub(crate) fn follow_group(&mut self, id: u32, state: &State) {
         if let Some(consumer) = self.get_mut(id).filter(|c| c.away) {
             consumer.state = State {
@@ -208,7 +222,7 @@ impl Consumers {
         }
     }
 
-    /// Stops serving a consumer.
+    /// Stops serving a consumer and drops its live state. Its pull requests end with the status `line`.
     pub(crate) fn cease(&mut self, id: u32, line: &str, fx: &mut dyn Effects) {
         if let Some(consumer) = self.get_mut(id) {
             consumer.end_all(line, true, fx);
@@ -216,7 +230,7 @@ impl Consumers {
         self.apply_delete(id, line, fx);
     }
 
-    /// Takes the consumers that came to this server or left it since the last call.
+    /// Takes the consumers that moved to or from this server since the last call.
     pub fn take_moved(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.moved)
     }

@@ -1,5 +1,5 @@
-//! One consumer: its position, waiting clients and timers. Events come through the files beside this one; this file has
-//! the data and helpers they share.
+//! The live state of one consumer: position, waiting clients and timers. The event handlers are in the sibling modules;
+//! this one has the data and shared helpers.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use super::state::State;
 use crate::clock::Now;
 use crate::stream::is_stored;
 
-/// Names that a stream gives its consumers.
+/// Stream, domain and account names, for ack subjects and advisories.
 #[derive(Debug, Clone, Default)]
 pub struct Names {
-    /// Stream.
+    /// Stream name.
     pub stream: String,
     /// JetStream domain.
     pub domain: String,
-    /// Account.
+    /// Account name.
     pub account: String,
-    /// `<domain>.<hash of the account>` where ack and flow control subjects have the second form.
+    /// `<domain>.<account hash>` if ack and flow control subjects use the v2 format.
     pub long_form: Option<String>,
 }
 
@@ -61,10 +61,9 @@ pub struct Consumer {
     pub(crate) filters: FilterSet,
     pub(crate) state: State,
     pub(crate) last_list: LastList,
-    /// Messages that a mirror or source took before it reconnected behind them, without saying that their copies are
-    /// durable. They count as acknowledged at its next answer to flow control.
+    /// Messages that a mirror or source skipped when it reconnected, without confirming that its copies are durable.
+    /// They count as acknowledged at its next flow control reply.
     pub(crate) taken: Vec<u64>,
-    /// Stream, domain and account.
     pub(crate) names: Arc<Names>,
     /// Prefix of its ack subjects.
     pub(crate) ack_prefix: Vec<u8>,
@@ -76,35 +75,36 @@ pub struct Consumer {
     pub(crate) redeliver_set: BTreeSet<u64>,
     pub(crate) waiting: VecDeque<Waiting>,
     pub(crate) flow: Flow,
-    /// When this server began to serve it.
+    /// When this server started to serve the consumer.
     pub(crate) since: GoTime,
-    /// Whether another server serves it; this one only applies its reports.
+    /// Whether another server serves the consumer; this one only applies that server's reports.
     pub(crate) away: bool,
-    /// Whether it has several replicas, as of its last run.
+    /// Whether the consumer has several replicas, as of its last run.
     pub(crate) is_replicated: bool,
     /// Push: whether the deliver subject has interest.
     pub(crate) active: bool,
-    /// When it became inactive, monotonic; `None` while a client uses it.
+    /// When the consumer became inactive, monotonic; `None` while a client uses it.
     pub(crate) idle_since: Option<u64>,
     pub(crate) last_delivered_wall: Option<GoTime>,
     pub(crate) last_acked_wall: Option<GoTime>,
     pub(crate) paused_until: Option<GoTime>,
-    /// Earliest time the next message may go (replay and rate limit), monotonic.
+    /// Earliest time of the next delivery, monotonic. Set by replay, the rate limit, backpressure, repair and handover.
     pub(crate) hold_until: u64,
-    /// End of the wait for damaged messages, monotonic: `u64::MAX` before the first one, `None` without other replicas.
+    /// Deadline for the repair of damaged messages, monotonic: `u64::MAX` until one is found, `None` without other
+    /// replicas.
     pub(crate) repair_until: Option<u64>,
-    /// No message from the cursor to here matches. Spares a second scan.
+    /// No message between the cursor and this sequence matches the filters. Avoids a rescan.
     pub(crate) nothing_before: u64,
     /// Time at which the bytes sent so far would have left at exactly the rate limit, monotonic.
     pub(crate) rate_mark: u64,
-    /// Whether `rate_mark` includes the message that waits for the rate limit.
+    /// Whether `rate_limited_until` already includes the message that waits for the rate limit.
     pub(crate) rate_paid: bool,
-    /// Replay at original speed: whether it goes on, the time stamp of the last message, and the sequence where it
+    /// Replay at original speed: whether it is active, the timestamp of the last message, and the sequence where it
     /// ends.
     pub(crate) replaying: bool,
     pub(crate) replay_from: Option<i64>,
     pub(crate) replay_end: u64,
-    /// Replay and rate limit: pending count of the waiting message, fixed when its turn came.
+    /// The `num_pending` of a message that replay or the rate limit delays, frozen when it started to wait.
     pub(crate) held_pending: Option<u64>,
     /// When pull requests without interest were last dropped, monotonic.
     pub(crate) looked_for_deaf: u64,
@@ -115,21 +115,21 @@ pub struct Consumer {
     pub(crate) deltas: Vec<u8>,
     /// Whether acks or removals wait until `deltas` is committed.
     pub(crate) urgent: bool,
-    /// Whether it may have a message to deliver.
+    /// Whether the consumer may have a message to deliver.
     pub(crate) runnable: bool,
-    /// Whether it is in the list of runnable consumers.
+    /// Whether the consumer is in `Consumers::runnable`.
     pub(crate) queued: bool,
-    /// Whether it is in the list of changed consumers.
+    /// Whether the consumer is in `Consumers::dirty`.
     pub(crate) listed: bool,
-    /// Length of `deltas` that the sum over all consumers includes.
+    /// How much of `deltas` is included in `Consumers::changed_bytes`.
     pub(crate) counted_bytes: usize,
-    /// Lower bound of the first ack wait to expire, monotonic.
+    /// Lower bound for the expiry of the next ack wait, monotonic.
     pub(crate) next_due: u64,
     /// Key of this consumer in the ordered set of deadlines.
     pub(crate) registered: Option<u64>,
 }
 
-/// Parts of a new consumer.
+/// Arguments for [`Consumer::new`].
 #[derive(Debug, Clone)]
 pub(crate) struct Parts {
     pub(crate) id: u32,
@@ -141,7 +141,7 @@ pub(crate) struct Parts {
     pub(crate) replay_end: u64,
 }
 
-/// The wall clock in the form that delays of NAKs are stored in.
+/// The wall clock as unsigned nanoseconds, the form in which NAK delays are stored.
 pub(super) fn wall_ns(now: Now) -> u64 {
     u64::try_from(now.wall_ns).unwrap_or(0)
 }
@@ -223,7 +223,7 @@ impl Consumer {
         consumer
     }
 
-    /// Its name.
+    /// The consumer's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -248,7 +248,7 @@ impl Consumer {
         self.state.next_sseq.max(self.last_list.resume)
     }
 
-    /// Sequence at which the next scan starts: behind messages already known not to match.
+    /// Sequence at which the next scan starts, after the messages that are known not to match.
     pub(crate) fn looked_to(&self) -> u64 {
         self.cursor().max(self.nothing_before)
     }
@@ -278,8 +278,8 @@ impl Consumer {
         self.recount(store);
     }
 
-    /// After a restart, drops pending messages that have left the stream. Returns whether one is left that the filters
-    /// no longer match.
+    /// After a restart, drops pending messages that were removed from the stream. Returns whether a remaining one no
+    /// longer matches the filters.
     pub(crate) fn forget_gone(&mut self, store: &dyn MsgStore) -> bool {
         let pending = self.state.pending.iter().map(|p| p.sseq);
         let known: BTreeSet<u64> = pending.chain(self.state.redelivered.keys().copied()).collect();

@@ -71,26 +71,26 @@ pub struct Consumers {
     filtered: FilterTrie<u32>,
     /// Consumers without filters.
     unfiltered: Vec<u32>,
-    /// Consumers whose pending messages may no longer match their filters.
+    /// Consumers whose pending messages may no longer match their filters, after a filter update.
     strayed: BTreeSet<u32>,
     deadlines: BTreeSet<(u64, u32)>,
     runnable: VecDeque<u32>,
     dirty: Vec<u32>,
-    /// Size of the changes since they were last taken, bytes.
+    /// Size of the unlogged changes of all consumers, bytes.
     changed_bytes: usize,
     scratch: Scratch,
-    /// Whether other servers have the stream, and can replace damaged messages.
+    /// Whether the stream has other replicas, from which damaged messages can be repaired.
     pub(crate) has_replicas: bool,
     /// The stream's retention, as of the last run.
     pub(crate) retention: Retention,
-    /// Consumers created, updated or deleted since the driver last asked.
+    /// Consumers created, updated or deleted since the last `take_changed`.
     changed: Vec<Changed>,
-    /// Consumers that came to this server or left it since the driver last asked.
+    /// Consumers that moved to or from this server since the last `take_moved`.
     moved: Vec<u32>,
     next_id: u32,
-    /// This server's number, where others have replicas.
+    /// This server's id, if the stream is replicated.
     me: u64,
-    /// Number of consumers visited for messages: tests bound the work by it.
+    /// Number of consumer visits, which tests use to bound the work per message.
     #[cfg(test)]
     pub(crate) looks: u64,
 }
@@ -98,15 +98,15 @@ pub struct Consumers {
 /// A consumer that was created, updated or deleted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
-    /// Its id.
+    /// Consumer id.
     pub id: u32,
-    /// Its name.
+    /// Consumer name.
     pub name: String,
-    /// The change.
+    /// The kind of change.
     pub how: How,
 }
 
-/// Changes of a consumer.
+/// How a consumer changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum How {
     /// The consumer was created.
@@ -117,23 +117,23 @@ pub enum How {
     Deleted,
 }
 
-/// Fields of a new consumer, as the log keeps them.
+/// A new consumer, as stored in the log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Created {
-    /// Its id within the stream.
+    /// Consumer id, unique within the stream.
     pub id: u32,
-    /// Its name.
+    /// Consumer name.
     pub name: String,
     /// Configuration.
     pub config: ConsumerConfig,
-    /// When it was made.
+    /// Creation time.
     pub created: GoTime,
-    /// State it starts with, encoded.
+    /// Encoded initial state.
     pub state: Vec<u8>,
 }
 
 impl Consumers {
-    /// No consumers yet.
+    /// Creates an empty set.
     #[must_use]
     pub fn new(names: Names) -> Self {
         Self {
@@ -149,7 +149,7 @@ impl Consumers {
         self.by_name.len()
     }
 
-    /// Number of consumers under `max_consumers`: those of mirrors and sources are exempt.
+    /// Number of consumers that count against `max_consumers`. Consumers of mirrors and sources are exempt.
     #[must_use]
     pub fn counted(&self) -> usize {
         let all = self.slots.iter().flatten();
@@ -175,13 +175,13 @@ impl Consumers {
         self.by_name.is_empty()
     }
 
-    /// Ids of consumers that are kept in memory.
+    /// Ids of the consumers with `mem_storage`.
     pub(crate) fn volatile(&self) -> Vec<u32> {
         let is_volatile = |id: &u32| self.config(*id).is_some_and(|c| c.mem_storage);
         self.ids().filter(is_volatile).collect()
     }
 
-    /// The consumer called `name`.
+    /// Returns the id of the consumer called `name`.
     #[must_use]
     pub fn lookup(&self, name: &str) -> Option<u32> {
         self.by_name.get(name).copied()
@@ -197,13 +197,13 @@ impl Consumers {
         self.by_name.values().copied()
     }
 
-    /// A consumer.
+    /// Returns the consumer with this id.
     #[must_use]
     pub fn get(&self, id: u32) -> Option<&Consumer> {
         self.slots.get(usize::try_from(id).ok()?)?.as_deref()
     }
 
-    /// A consumer that is served here.
+    /// Returns the consumer if this server serves it.
     fn here_mut(&mut self, id: u32) -> Option<&mut Consumer> {
         self.get_mut(id).filter(|consumer| !consumer.away)
     }
@@ -224,13 +224,13 @@ impl Consumers {
         self.get(id).is_some_and(|c| c.active)
     }
 
-    /// All about a consumer.
+    /// Builds the CONSUMER.INFO response.
     #[must_use]
     pub fn info(&self, id: u32, now: Now) -> Option<ConsumerInfo> {
         self.get(id).map(|c| c.info(&self.names, now))
     }
 
-    /// Prepares a new consumer: its id, name and starting sequence. The configuration was checked.
+    /// Assigns a new consumer its id and starting sequence, without adding it. `config` must have been validated.
     pub fn prepare(
         &mut self,
         name: String,
@@ -338,7 +338,8 @@ impl Consumers {
         consumer.filters = filter_set(&config);
         consumer.sample = config::sample_percent(&config.sample_freq).unwrap_or(0);
         consumer.paused_until = config.pause_until.filter(|t| t.0 > now.wall_ns);
-        // A mirror or source resets its consumer instead.
+        // A new deliver subject gets the pending messages again, except for a mirror or source, which resets its
+        // consumer instead.
         if config.deliver_subject != consumer.config.deliver_subject
             && config.ack_policy != AckPolicy::FlowControl
         {

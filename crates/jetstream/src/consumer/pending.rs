@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 pub(crate) struct Pending {
     /// Sequence in the stream.
     pub(crate) sseq: u64,
-    /// Sequence of its first delivery.
+    /// Consumer sequence of its first delivery.
     pub(crate) cseq: u64,
     /// When it is redelivered, monotonic nanoseconds.
     pub(crate) due_ns: u64,

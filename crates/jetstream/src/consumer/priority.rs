@@ -41,7 +41,7 @@ impl Pin {
 }
 
 impl Consumer {
-    /// Status for a request that does not fit the consumer's priority groups.
+    /// Returns the error status for a request that does not match the consumer's priority policy or groups.
     pub(crate) fn refuse_group(&self, pull: &Pull) -> Option<String> {
         let policy = self.config.priority_policy;
         let bad = |text: &str| Some(format!("400 Bad Request - {text}"));
@@ -95,13 +95,13 @@ impl Consumer {
         }
     }
 
-    /// Pins the client of request `at` if nobody is pinned; gives the pin id to send along.
+    /// Pins the client of request `at` if no client is pinned. Returns the value of the `Nats-Pin-Id` header.
     pub(crate) fn pin_for(&mut self, now: Now, at: usize, fx: &mut dyn Effects) -> Option<String> {
         if self.config.priority_policy != PriorityPolicy::PinnedClient {
             return None;
         }
         if !self.pin.is_set() && !self.waiting.get(at).is_some_and(|w| w.grouped) {
-            // nats-server serves it and sends no pin id.
+            // nats-server serves a request without a group, with an empty pin id.
             return Some(String::new());
         }
         if !self.pin.is_set() {
@@ -121,7 +121,7 @@ impl Consumer {
         Some(id)
     }
 
-    /// Removes the pin because it expired or an administrator asked. The advisory comes even without a pin.
+    /// Removes the pin, on timeout or on request. The advisory is published even if no client was pinned.
     pub(crate) fn unpin(&mut self, now: Now, reason: &str, fx: &mut dyn Effects) {
         self.advise_unpinned(now, reason, fx);
         self.pin = Pin::default();

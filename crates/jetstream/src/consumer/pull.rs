@@ -19,7 +19,7 @@ pub(crate) struct Waiting {
     pub(crate) reply: Vec<u8>,
     /// Messages still wanted.
     pub(crate) left: u64,
-    /// Difference between `left` and the number in statuses: a request without a batch size shows none.
+    /// The part of `remaining` that the client did not ask for, such as the default batch of 1. Statuses omit it.
     pub(super) unnamed: u64,
     /// Bytes still wanted; 0 if not limited.
     pub(crate) bytes: u64,
@@ -43,8 +43,8 @@ impl Waiting {
         self.expires.is_some_and(|at| at <= now.mono_ns)
     }
 
-    /// Messages still wanted, for statuses. Negative, as on nats-server, for a request without a batch size that got a
-    /// message.
+    /// Formats the `Nats-Pending-*` headers of a status. As on nats-server, the count is negative for a request without
+    /// a batch size that got a message.
     pub(crate) fn rest(&self) -> String {
         format!(
             "Nats-Pending-Messages: {}\r\nNats-Pending-Bytes: {}\r\n",
@@ -64,7 +64,7 @@ fn count(n: i64) -> u64 {
 }
 
 impl Consumer {
-    /// Takes a pull request.
+    /// Validates and queues a pull request.
     pub(crate) fn on_pull(&mut self, now: Now, reply: &[u8], body: &[u8], fx: &mut dyn Effects) {
         if self.is_push() {
             status(fx, reply, "409 Consumer is push based", "");
@@ -110,7 +110,7 @@ impl Consumer {
             unnamed: u64::from(pull.batch <= 0),
             bytes: count(pull.max_bytes),
             bytes_limited: pull.max_bytes > 0,
-            // A negative expiry is over already.
+            // A negative expiry has already passed.
             expires: (pull.expires.0 != 0).then(|| now.mono_ns.saturating_add(pull.expires.as_u64())),
             no_wait: pull.no_wait,
             delivered: 0,
@@ -124,7 +124,7 @@ impl Consumer {
             grouped,
         });
         self.sort_pulls();
-        // nats-server checks at each request; only at the last that fits is it visible.
+        // nats-server checks interest on every request, but that is observable only when the queue becomes full.
         self.looked_for_deaf = now.mono_ns;
         if self.waiting.len() >= max {
             self.drop_deaf(now, fx);
@@ -132,7 +132,7 @@ impl Consumer {
         self.runnable = true;
     }
 
-    /// Orders the requests by priority, if the consumer goes by that.
+    /// Sorts the requests by priority, with `priority_policy: prioritized`.
     pub(super) fn sort_pulls(&mut self) {
         if self.config.priority_policy == PriorityPolicy::Prioritized {
             self.waiting.make_contiguous().sort_by_key(|w| w.priority);
@@ -199,7 +199,8 @@ impl Consumer {
         });
     }
 
-    /// Ends all requests with a status. Those of a consumer that moves are left to the driver.
+    /// Ends all requests with the status `line`. If the consumer moves, they are first offered to the driver for a
+    /// handover.
     pub(crate) fn end_all(&mut self, line: &str, with_rest: bool, fx: &mut dyn Effects) {
         if line == MOVED && !self.waiting.is_empty() {
             let pulls = WaitingPulls(self.waiting.drain(..).collect());
@@ -252,7 +253,7 @@ impl Consumer {
         None
     }
 
-    /// Counts a message of `size` bytes that request `at` got.
+    /// Charges a delivered message of `size` bytes to request `at`, and completes or requeues the request.
     pub(crate) fn served(&mut self, now: Now, at: usize, size: u64, fx: &mut dyn Effects) {
         let Some(mut w) = self.waiting.remove(at) else {
             return;

@@ -45,7 +45,7 @@ impl Flow {
 }
 
 impl Consumer {
-    /// The deliver subject gained or lost its interest.
+    /// Handles a change of interest in the deliver subject.
     pub(crate) fn on_interest(&mut self, now: Now, has: bool) {
         if !self.is_push() || self.active == has {
             return;
@@ -59,7 +59,8 @@ impl Consumer {
         }
     }
 
-    /// Whether the rate limit holds back the next message of `size` bytes; sets until when. A message waits only once.
+    /// Whether the rate limit delays the next message of `size` bytes; if so, sets `hold_until`. A message is charged
+    /// only once.
     pub(crate) fn is_over_rate(&mut self, now: Now, size: u64) -> bool {
         if self.config.rate_limit_bps == 0 || std::mem::take(&mut self.rate_paid) {
             return false;
@@ -113,7 +114,7 @@ impl Consumer {
         self.flow.asked = Some((subject, self.flow.sent));
     }
 
-    /// Takes the client's answer to a flow control request.
+    /// Handles the client's reply to a flow control request.
     pub(crate) fn on_flow_reply(&mut self, subject: &[u8]) {
         let Some((_, covered)) = self.flow.asked.take_if(|(asked, _)| asked == subject) else {
             return;

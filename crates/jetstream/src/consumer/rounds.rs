@@ -1,4 +1,4 @@
-//! Runs consumers that have work: deliveries in turns, timers, changes for the log.
+//! Schedules consumers: round-robin delivery, timers, and collection of their changes for the log.
 
 use natterjack_store::MsgStore;
 
@@ -9,20 +9,20 @@ use super::delta;
 use crate::clock::Now;
 use crate::effect::Effects;
 
-/// Messages a consumer delivers before the next has its turn.
+/// Maximum number of messages that a consumer delivers in one turn.
 const TURN_MESSAGES: usize = 64;
 
-/// Changes of one consumer on their way to a log.
+/// The unlogged changes of one consumer, taken for a proposal.
 #[derive(Debug)]
 pub(crate) struct TakenChanges {
     pub(crate) id: u32,
     pub(crate) changes: Vec<u8>,
-    /// Whether something waits until they are committed.
+    /// Whether an ack or removal waits for their commit.
     pub(crate) is_urgent: bool,
 }
 
 impl Consumers {
-    /// Updates the lists of runnable, changed and timed consumers for one consumer.
+    /// Updates the run queue, the dirty list and the deadline of a consumer after its state changed.
     pub(super) fn touch(&mut self, id: u32, now: Now) {
         let Some(consumer) = self.slots.get_mut(id as usize).and_then(Option::as_deref_mut) else {
             return;
@@ -49,8 +49,8 @@ impl Consumers {
         }
     }
 
-    /// Lets consumers deliver in turns, at most `budget` messages. Returns whether there is more to do. Adds messages
-    /// that consumers without acks have finished to `let_go`.
+    /// Delivers at most `budget` messages, round-robin over the runnable consumers. Returns whether there is more to
+    /// do. Appends the messages that consumers without acks have delivered to `released`.
     pub fn run(
         &mut self,
         now: Now,
@@ -110,7 +110,7 @@ impl Consumers {
             };
             consumer.registered = None;
             if consumer.on_tick(now, fx) {
-                // The deletion may fail: then it is due again after another inactive threshold.
+                // If the deletion fails, it is retried after another inactive threshold.
                 consumer.idle_since = Some(now.mono_ns);
                 abandoned.push(id);
             }
@@ -199,7 +199,7 @@ impl Consumers {
         }
     }
 
-    /// The same for one consumer.
+    /// Like [`Self::restored`], for one consumer.
     pub(super) fn restore(&mut self, id: u32, store: &mut dyn MsgStore, now: Now) {
         if let Some(consumer) = self.here_mut(id) {
             let strayed = consumer.forget_gone(store);

@@ -8,7 +8,8 @@ use super::state::Pair;
 use crate::clock::Now;
 
 impl Consumer {
-    /// Messages and requests taken by a message that is held back: it already has its turn and its request.
+    /// How much to subtract from `num_pending` and `num_waiting` for a delayed message, which counts as already
+    /// assigned to its request.
     fn held(&self, now: Now) -> (u64, usize) {
         let ready = if self.is_push() {
             self.active && !self.flow.is_full()
@@ -22,7 +23,7 @@ impl Consumer {
         (1, usize::from(last))
     }
 
-    /// Everything that CONSUMER.INFO shows.
+    /// Builds the CONSUMER.INFO response.
     pub(crate) fn info(&self, names: &Names, now: Now) -> ConsumerInfo {
         let pair = |p: Pair, at: Option<GoTime>| SequenceInfo {
             consumer_seq: p.consumer,

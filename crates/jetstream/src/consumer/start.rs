@@ -11,12 +11,12 @@ use super::delta::Change;
 use super::machine::filter_set;
 use super::state::State;
 
-/// Where `last_per_subject` starts: a list of sequences, then everything behind `resume`.
+/// Initial backlog of a `last_per_subject` consumer: the listed sequences, then everything from `resume` on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LastList {
     /// Sequences still to deliver, ascending.
     pub(crate) seqs: VecDeque<u64>,
-    /// Sequence from which all messages are delivered again.
+    /// Sequence from which normal delivery continues.
     pub(crate) resume: u64,
 }
 

@@ -12,9 +12,9 @@ use super::pending::{Pending, PendingMap};
 /// A pair of consumer and stream sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Pair {
-    /// Sequence of the consumer.
+    /// Consumer sequence.
     pub consumer: u64,
-    /// Sequence of the stream.
+    /// Stream sequence.
     pub stream: u64,
 }
 
@@ -138,8 +138,8 @@ impl State {
         }
     }
 
-    /// Moves the ack floor. It lies right before the first pending message, and moves when the message above it is
-    /// acknowledged.
+    /// Advances the ack floor if `acked` is the delivery right above it. The floor lies just before the first pending
+    /// message.
     fn move_floor(&mut self, acked: Pair) {
         if self.pending.is_empty() {
             self.floor = self.delivered();
@@ -149,7 +149,7 @@ impl State {
             return;
         }
         let first = self.pending.first().copied();
-        // With `ack_policy: all`, older messages may still be pending before one that left the stream.
+        // With `ack_policy: all`, messages older than a removed one may still be pending.
         if first.is_some_and(|first| first.sseq < acked.stream) {
             return;
         }

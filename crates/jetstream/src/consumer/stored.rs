@@ -1,4 +1,4 @@
-//! Consumers in archives of streams and in nats-server's files: configuration and state as nats-server writes them.
+//! Converts consumers to and from nats-server's formats: backup archives and file store files.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
@@ -31,8 +31,8 @@ fn timestamp(state: &State, config: &ConsumerConfig, pending: &Pending, now: Now
     moved.map_or(now.wall_ns, |ts| i64::try_from(ts).unwrap_or(i64::MAX))
 }
 
-/// The reverse of [`timestamp`]: message `sseq` is redelivered one ack wait after `ts_ns`. A NAK's delay cannot be told
-/// from an ack wait that has begun, so both are kept.
+/// The inverse of [`timestamp`]: message `sseq` is redelivered one ack wait after `ts_ns`. A NAK delay is
+/// indistinguishable from a running ack wait, so both are preserved.
 fn keep_due(state: &mut State, config: &ConsumerConfig, sseq: u64, ts_ns: i64) {
     let wait = ack_wait_ns(config, state.count(sseq));
     let ts_ns = u64::try_from(ts_ns).ok().filter(|ts| *ts > 0);
@@ -41,7 +41,7 @@ fn keep_due(state: &mut State, config: &ConsumerConfig, sseq: u64, ts_ns: i64) {
     }
 }
 
-/// The state as nats-server's files have it.
+/// Converts a state to nats-server's `o.dat` form.
 fn to_file(state: &State, config: &ConsumerConfig, now: Now) -> ConsumerState {
     let delivery = |p: &Pending| Delivery {
         consumer_seq: p.cseq,
@@ -204,7 +204,7 @@ fn decode_state(json: &Json<'_>) -> Option<State> {
     Some(state)
 }
 
-/// A consumer as an archive has it.
+/// Encodes a consumer as an archive entry.
 fn encode(state: &State, config: &ConsumerConfig, now: Now) -> Vec<u8> {
     let mut out = Vec::new();
     let mut object = ObjectWriter::new(&mut out);
@@ -224,7 +224,7 @@ impl ConsumerMeta {
 }
 
 impl Consumers {
-    /// Consumers for an archive, by name.
+    /// Returns each consumer's name and archive entry.
     #[must_use]
     pub fn stored(&self, now: Now) -> Vec<(String, Vec<u8>)> {
         let consumers = self.ids().filter_map(|id| self.get(id));
@@ -237,7 +237,7 @@ impl Consumers {
         consumers.map(entry).collect()
     }
 
-    /// A consumer out of an archive; `last` is the last sequence of its stream.
+    /// Decodes a consumer from an archive entry. `last` is the stream's last sequence.
     pub fn from_stored(&mut self, name: &str, text: &[u8], last: u64, now: Now) -> Option<Created> {
         let Stored {
             config,
@@ -272,14 +272,14 @@ impl Consumers {
         }
     }
 
-    /// A consumer out of nats-server's files; `last` is the last sequence of its stream.
+    /// Converts a consumer from nats-server's files. `last` is the stream's last sequence.
     pub fn from_files(&mut self, meta: ConsumerMeta, state: &ConsumerState, last: u64) -> Created {
         let state = from_file(state, &meta.config);
         self.lay_out_stored(meta, &state, last)
     }
 
-    /// Consumers for nats-server's files, by name. Consumers of mirrors and sources are left out, since these create them
-    /// again.
+    /// Converts the consumers to nats-server's files, in name order. Omits the consumers of mirrors and sources, which
+    /// recreate them.
     #[must_use]
     pub fn to_files(&self, now: Now) -> Vec<(ConsumerMeta, ConsumerState)> {
         let shown = self.list().filter_map(|(_, id)| self.get(id));

@@ -9,7 +9,7 @@ use super::state::Pair;
 use crate::clock::Now;
 use crate::effect::Effects;
 
-/// Redeliveries run this much late, so that those due together go together, nanoseconds.
+/// Redelivery timers fire this much late, so that close ones are coalesced, nanoseconds.
 const SLACK_NS: u64 = 1_000_000;
 
 impl Consumer {
@@ -40,7 +40,7 @@ impl Consumer {
         self.is_abandoned(now, fx)
     }
 
-    /// Takes a new configuration, whose ack wait also holds for pending messages.
+    /// Replaces the configuration, and applies the new ack wait to messages that are already pending.
     pub(crate) fn rewait(&mut self, config: ConsumerConfig) {
         let known: Vec<(u64, u64)> = self.state.pending.iter().map(|p| (p.sseq, p.due_ns)).collect();
         let counts = known.iter().map(|(sseq, _)| self.state.count(*sseq));
@@ -56,7 +56,7 @@ impl Consumer {
         }
     }
 
-    /// Queues messages whose ack wait is over, ascending.
+    /// Queues messages whose ack wait has expired for redelivery, in ascending order.
     fn find_due(&mut self, now: Now, fx: &mut dyn Effects) {
         self.count_ack_waits_as_activity(now.mono_ns);
         let mut due: Vec<u64> = Vec::new();
@@ -72,8 +72,7 @@ impl Consumer {
         for sseq in due {
             let count = self.state.count(sseq);
             if once && !self.redeliver_set.contains(&sseq) {
-                // With a single delivery allowed the message is given up now; otherwise when a client pulls, as in
-                // nats-server.
+                // As in nats-server, `max_deliver: 1` is enforced here; higher limits are enforced when a client pulls.
                 self.runnable |= self.is_at_limit();
                 self.exceeded(now, sseq, count, fx);
                 continue;
@@ -138,7 +137,7 @@ impl Consumer {
         let due = Some(self.next_due)
             .filter(|n| *n != u64::MAX)
             .map(|n| n.saturating_add(SLACK_NS));
-        // A hold that is over stays due, since only the timer makes the consumer run again.
+        // An expired hold stays due, since only the timer makes the consumer runnable again.
         let hold = Some(self.hold_until).filter(|h| *h > 0);
         let pause = self.paused_until.map(|t| {
             let left = u64::try_from(t.0.saturating_sub(now.wall_ns)).unwrap_or(0);
@@ -161,7 +160,7 @@ impl Consumer {
         .min()
     }
 
-    /// Message `sseq` on `subject` left the stream.
+    /// Handles the removal of message `sseq` on `subject` from the stream.
     pub(crate) fn on_removed(
         &mut self,
         now: Now,
@@ -203,8 +202,8 @@ impl Consumer {
         }
     }
 
-    /// Moves to `from`, because all matching messages before it have left the stream. One from before a filter update
-    /// may still be stored and can be acknowledged; nats-server forgets it.
+    /// Skips to `from`, because all matching messages before it were removed. Stops at a pending message from before a
+    /// filter update, which may still be stored and acknowledged; nats-server forgets such a message.
     pub(crate) fn pass_over_own(&mut self, from: u64, now: Now) {
         let waiting = self.state.pending.first().map(|p| p.sseq);
         let given_up = self.state.redelivered.keys().next().copied();
@@ -212,7 +211,7 @@ impl Consumer {
         self.pass_over(known.map_or(from, |sseq| from.min(sseq)), now);
     }
 
-    /// Moves to `from` and drops pending messages before it, which have left the stream.
+    /// Skips to `from` and drops the pending messages before it, which were removed from the stream.
     pub(crate) fn pass_over(&mut self, from: u64, now: Now) {
         let waiting = self.state.pending.len();
         self.change(Change::Purged { first: from });
@@ -225,13 +224,13 @@ impl Consumer {
         self.last_list.seqs.retain(|s| *s >= from);
     }
 
-    /// Whether every message it wants passes `filter`.
+    /// Whether the consumer's filters are all subsets of `filter`.
     pub(crate) fn wants_only(&self, filter: &Filter) -> bool {
         let mut own = self.filters.filters().iter();
         filter.is_all() || (!self.filters.is_all() && own.all(|f| is_subset(f.as_bytes(), filter.as_bytes())))
     }
 
-    /// Whether it wants every message that passes `filter`.
+    /// Whether the consumer matches every subject that `filter` matches.
     pub(crate) fn wants_all_of(&self, filter: &Filter) -> bool {
         let mut own = self.filters.filters().iter();
         self.filters.is_all() || own.any(|f| is_subset(filter.as_bytes(), f.as_bytes()))

@@ -1,17 +1,17 @@
-//! Blocks: files of message records, one behind the other. Decides on each record alone; which messages are deleted since is
-//! for [`super::Walk`].
+//! Parses message blocks, which are files of consecutive records. Each record is parsed in isolation; [`super::Walk`]
+//! determines which messages were deleted later.
 //!
 //! ```text
 //! record: length u32 | sequence u64 | time i64 | subject length u16 | subject | [headers length u32 | headers] | payload | checksum
 //! ```
-//! The highest bit of the length says that there are headers. The highest bits of the sequence mark a message that was erased in
-//! place, and a tombstone: the note that an earlier message was deleted.
+//! The top bit of the length flags headers. The top two bits of the sequence flag a message that was erased in place,
+//! and a tombstone, which records the deletion of an earlier message.
 
 use super::compression;
 use super::fields::Fields;
 use super::sum::{LEN as SUM, Sums};
 
-/// Record without subject, headers and payload, bytes.
+/// Size of the fixed fields before the subject, bytes.
 pub(super) const FIXED: usize = 22;
 /// Marks a record with headers.
 pub(super) const HAS_HEADERS: u32 = 1 << 31;
@@ -21,7 +21,7 @@ pub(super) const ERASED: u64 = 1 << 63;
 pub(super) const TOMBSTONE: u64 = 1 << 62;
 /// Longest record, bytes.
 pub(super) const RECORD_MAX: usize = 32 * 1024 * 1024;
-/// Sequences that are looked for behind damage: what is larger is no sequence.
+/// When resynchronizing after damage, only values below this are taken for a sequence.
 const PLAUSIBLE_MAX: u64 = 1 << 40;
 
 /// A stored message.
@@ -29,7 +29,7 @@ const PLAUSIBLE_MAX: u64 = 1 << 40;
 pub struct Message<'a> {
     /// Sequence.
     pub seq: u64,
-    /// When it was stored, nanoseconds since 1970.
+    /// Timestamp, nanoseconds since the Unix epoch.
     pub ts_ns: i64,
     /// Subject.
     pub subject: &'a [u8],
@@ -46,37 +46,37 @@ pub enum Record<'a> {
     Message(Message<'a>),
     /// A message that was overwritten when it was deleted.
     Erased {
-        /// Its sequence.
+        /// Sequence of the message.
         seq: u64,
-        /// Its time, 0 where that was erased as well.
+        /// Timestamp; 0 if it was erased too.
         ts_ns: i64,
     },
-    /// A note that a message was deleted.
+    /// Records the deletion of an earlier message.
     Tombstone {
         /// Sequence of the message.
         seq: u64,
-        /// Its time.
+        /// Timestamp.
         ts_ns: i64,
     },
-    /// Bytes that are no record, or fail their checksum.
+    /// Bytes that do not parse as a record or fail their checksum.
     Damaged {
         /// Number of bytes.
         bytes: usize,
     },
 }
 
-/// Why nothing of a block can be read.
+/// Why a whole block is unreadable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadBlock {
-    /// It is compressed, and its beginning is damaged.
+    /// The compression header is damaged.
     #[error("the beginning of the compressed block is damaged")]
     Head,
-    /// It is compressed in an unknown way.
+    /// The compression algorithm is unknown.
     #[error("it is compressed in a way that nats-server 2.15.1 does not know")]
     Compression,
 }
 
-/// A block.
+/// A decompressed message block.
 #[derive(Debug, Clone)]
 pub struct Block {
     bytes: Vec<u8>,
@@ -84,7 +84,7 @@ pub struct Block {
 }
 
 impl Block {
-    /// A block of `stream` from the content of its file `<index>.blk`.
+    /// Opens a block of `stream` from the content of its file `<index>.blk`.
     ///
     /// # Errors
     /// [`BadBlock`].
@@ -108,13 +108,13 @@ impl Block {
         Records { block: self, at: 0 }
     }
 
-    /// Whether there is something like a sequence where that of a record would be. Checksums of everything would take long.
+    /// Whether a record at `at` would have a plausible sequence. Avoids computing a checksum at every offset.
     fn may_begin(&self, at: usize) -> bool {
         let seq = self.bytes.get(at + 4..).and_then(|rest| Fields(rest).u64());
         seq.is_some_and(|seq| seq & !(ERASED | TOMBSTONE) < PLAUSIBLE_MAX)
     }
 
-    /// Record at `at` with its length, if there is one and its checksum is right.
+    /// Parses the record at `at` and returns it with its length, if its checksum is valid.
     fn record(&self, at: usize) -> Option<(Record<'_>, usize)> {
         let mut fields = Fields(self.bytes.get(at..)?);
         let flagged = fields.u32()?;
@@ -180,7 +180,7 @@ impl<'a> Iterator for Records<'a> {
             self.at += len;
             return Some(record);
         }
-        // The next record is wherever a checksum is right: the length of the damaged one may be damaged as well.
+        // Resynchronize at the next valid checksum, since the length of the damaged record cannot be trusted.
         let from = self.at;
         let found = (from + 1..self.block.bytes.len())
             .find(|at| self.block.may_begin(*at) && self.block.record(*at).is_some());

@@ -1,4 +1,4 @@
-//! Encrypted files: each has a key of its own in a key file beside it, which the server's key opens.
+//! Decrypts nats-server's files. Each has its own key, stored in a key file that is encrypted with the server's key.
 //!
 //! ```text
 //! key file, configuration, index, state:  nonce | encrypted | tag
@@ -16,7 +16,7 @@ use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// AES with nonces as long as its blocks.
+/// AES-GCM with 16-byte nonces.
 type Aes = AesGcm<Aes256, U16>;
 type AesStream = ctr::Ctr128BE<Aes256>;
 
@@ -27,7 +27,7 @@ enum Cipher {
 }
 
 impl Cipher {
-    /// Opens a file that begins with its nonce.
+    /// Decrypts a file that starts with its nonce.
     fn open(self, key: &[u8], file: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::ChaCha => open::<XChaCha20Poly1305>(key, file, 24),
@@ -80,7 +80,7 @@ impl std::fmt::Debug for FileKey {
 }
 
 impl Keys {
-    /// The keys of the configuration, the present and the previous one.
+    /// `secrets` are the configured keys: the current and the previous one.
     #[must_use]
     pub fn new(account: &str, secrets: &[&str]) -> Self {
         Self {
@@ -92,8 +92,8 @@ impl Keys {
         }
     }
 
-    /// Opens the key file of a stream, `<stream>`, of a block, `<stream>:<number>`, or of a consumer, `<stream>.<consumer>`.
-    /// `None` when no key fits.
+    /// Decrypts a key file. `name` is `<stream>` for a stream, `<stream>:<number>` for a block, and
+    /// `<stream>.<consumer>` for a consumer. Returns `None` if no key matches.
     #[must_use]
     pub fn open(&self, name: &str, key_file: &[u8]) -> Option<FileKey> {
         self.secrets.iter().find_map(|secret| {
@@ -121,7 +121,7 @@ impl FileKey {
         self.cipher.open(&self.key, file)
     }
 
-    /// Decrypts a block, whose damage shows in its records.
+    /// Decrypts a block. Blocks are not authenticated; damage shows in the record checksums.
     #[must_use]
     pub fn open_block(&self, mut file: Vec<u8>) -> Option<Vec<u8>> {
         match self.cipher {

@@ -1,26 +1,25 @@
-//! Compressed blocks: an S2 stream behind a short head, and the last checksum behind that. A damaged part of it takes only its own
-//! records along.
+//! Decompresses blocks: a short header, an S2 stream, then the last record's checksum. A damaged chunk loses only its
+//! own records.
 
 use super::block::BadBlock;
 use super::fields::Fields;
 use super::sum::LEN as SUM;
 
-/// Begins a compressed block.
 const MAGIC: &[u8; 3] = b"cmp";
-/// S2, the only compression there is.
+/// S2, the only supported algorithm.
 const S2: u8 = 1;
-/// Data of one chunk, bytes: the format has no larger ones.
+/// Maximum uncompressed size of an S2 chunk, bytes.
 const CHUNK_MAX: usize = 4 << 20;
-/// Largest block, bytes: its last message may go beyond the usual size.
+/// Maximum block size, bytes. The last message may take a block beyond its usual size.
 const BLOCK_MAX: usize = 256 << 20;
 /// Kinds of chunks. Those from `SKIPPED` on hold no data.
 const COMPRESSED: u8 = 0;
 const PLAIN: u8 = 1;
 const SKIPPED: u8 = 0x80;
-/// Stands for a chunk that cannot be read: it is no record.
+/// Replaces an unreadable chunk, and never parses as a record.
 const DAMAGED: [u8; 64] = [0xff; 64];
 
-/// Records of the block in `file`.
+/// Returns the uncompressed records of the block in `file`.
 pub(super) fn unpack(file: Vec<u8>) -> Result<Vec<u8>, BadBlock> {
     let packed = match file.strip_prefix(MAGIC) {
         Some([S2, packed @ ..]) => packed,

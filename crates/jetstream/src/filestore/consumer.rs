@@ -1,4 +1,4 @@
-//! `o.dat`: the state of a consumer. It has no checksum, so that damage shows only where the state makes no sense.
+//! `o.dat`: the state of a consumer. The file has no checksum, so damage is detected only if it fails to parse.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,21 @@ const MAGIC: u8 = 22;
 const VERSION: u8 = 2;
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// Two sequences that belong together.
+/// A consumer sequence and its stream sequence.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sequences {
-    /// Number of the delivery.
+    /// Consumer sequence.
     pub consumer: u64,
-    /// Sequence of the message.
+    /// Stream sequence.
     pub stream: u64,
 }
 
-/// A delivery that waits for its acknowledgement.
+/// An unacknowledged delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivery {
-    /// Number of the first delivery.
+    /// Consumer sequence of the first delivery.
     pub consumer_seq: u64,
-    /// When it was delivered last, nanoseconds since 1970, in whole seconds.
+    /// Time of the last delivery, nanoseconds since the Unix epoch, truncated to seconds.
     pub ts_ns: i64,
 }
 
@@ -33,9 +33,9 @@ pub struct ConsumerState {
     pub ack_floor: Sequences,
     /// Last delivery.
     pub delivered: Sequences,
-    /// Deliveries that wait for an acknowledgement, by their sequence in the stream.
+    /// Unacknowledged deliveries, by stream sequence.
     pub pending: BTreeMap<u64, Delivery>,
-    /// How often messages were delivered again, by their sequence in the stream.
+    /// Redelivery counts, by stream sequence.
     pub redelivered: BTreeMap<u64, u64>,
 }
 
@@ -57,7 +57,7 @@ impl ConsumerState {
         };
         let (ack_floor, mut delivered) = (pair()?, pair()?);
         if version == 1 {
-            // It has the next delivery, counted from the floor.
+            // Version 1 stores the next delivery, relative to the ack floor.
             let from = |floor: u64, next: u64| next.checked_add(floor.saturating_sub(1));
             delivered.consumer = from(ack_floor.consumer, delivered.consumer)?;
             delivered.stream = from(ack_floor.stream, delivered.stream)?;
@@ -108,7 +108,7 @@ impl ConsumerState {
         Some(())
     }
 
-    /// Content of the file.
+    /// Encodes the file.
     #[must_use]
     pub fn write(&self) -> Vec<u8> {
         let mut out = vec![MAGIC, VERSION];
@@ -129,7 +129,7 @@ impl ConsumerState {
                 put_varint(&mut out, base - seconds(delivery));
             }
         }
-        // A message that was delivered too often may be below the floor: nats-server has no place for it.
+        // A message at `max_deliver` may lie below the ack floor, which this format cannot represent.
         let above = |(seq, _): &(&u64, &u64)| **seq > self.ack_floor.stream;
         put_uvarint(&mut out, self.redelivered.iter().filter(above).count() as u64);
         for (seq, count) in self.redelivered.iter().filter(above) {

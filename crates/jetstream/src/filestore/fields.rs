@@ -1,6 +1,6 @@
-//! Numbers as Go writes them: fixed in little endian, or of variable length. Never reads past the end.
+//! Bounds-checked little-endian integers and Go varints.
 
-/// Bytes that are still to be read.
+/// A cursor over the unread bytes.
 #[derive(Debug, Clone)]
 pub(super) struct Fields<'a>(pub(super) &'a [u8]);
 

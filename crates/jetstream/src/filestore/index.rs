@@ -1,4 +1,4 @@
-//! `index.db`: the state of a stream when it was last written, by block. Messages that came later are not in it.
+//! `index.db`: a stream's state per block, as of the last time the file was written. It does not cover later messages.
 
 use super::cipher::FileKey;
 use super::fields::Fields;
@@ -8,10 +8,10 @@ const MAGIC: u8 = 11;
 /// Versions that nats-server 2.15.1 reads.
 const VERSIONS: std::ops::RangeInclusive<u8> = 1..=4;
 const SET_MAGIC: u8 = 22;
-/// Words of 64 sequences in a node of a set, by its version.
+/// Number of 64-bit words per node of a sequence set, by set version.
 const SET_WORDS: [usize; 2] = [64, 32];
 
-/// Deleted sequences between others.
+/// The interior deletes of a block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removed(Vec<Node>);
 
@@ -45,7 +45,7 @@ impl Removed {
         Some(Self(nodes))
     }
 
-    /// Whether `seq` is one of them.
+    /// Whether `seq` is deleted.
     #[must_use]
     pub fn contains(&self, seq: u64) -> bool {
         let at = self.0.partition_point(|node| node.base <= seq);
@@ -65,24 +65,24 @@ impl Removed {
 pub struct IndexedBlock {
     /// Number in the name of its file.
     pub index: u32,
-    /// First message that is left.
+    /// Sequence of the first live message.
     pub first: u64,
     /// Last sequence.
     pub last: u64,
-    /// Deleted ones between them.
+    /// Deleted sequences between `first` and `last`.
     pub removed: Removed,
 }
 
 /// The index of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Index {
-    /// Messages.
+    /// Number of messages.
     pub messages: u64,
     /// First sequence.
     pub first_seq: u64,
-    /// Last sequence that was given.
+    /// Last assigned sequence.
     pub last_seq: u64,
-    /// When the last message was stored, nanoseconds since 1970.
+    /// Timestamp of the last message, nanoseconds since the Unix epoch.
     pub last_ts_ns: i64,
     /// Blocks in order.
     pub blocks: Vec<IndexedBlock>,
@@ -153,7 +153,7 @@ fn read_block(fields: &mut Fields<'_>, version: u8) -> Option<IndexedBlock> {
     let (first, _first_ts) = (fields.uvarint()?, fields.varint()?);
     let (last, _last_ts) = (fields.uvarint()?, fields.varint()?);
     let removed = fields.uvarint()?;
-    // Messages with a time to live, since version 2, and with a schedule, since version 3.
+    // Skip the counts of messages with a TTL (since version 2) and with a schedule (since version 3).
     for _ in 1..version.min(3) {
         fields.uvarint()?;
     }

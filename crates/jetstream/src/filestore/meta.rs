@@ -1,4 +1,4 @@
-//! `meta.inf`: the configuration of a stream or of a consumer, and when it was made.
+//! `meta.inf`: the configuration and creation time of a stream or consumer.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::consumer::ConsumerConfig;
@@ -6,23 +6,23 @@ use natterjack_jsapi::json::write::ObjectWriter;
 use natterjack_jsapi::json::{self, Decoding, GoFields, GoJson as _, Json};
 use natterjack_jsapi::stream::StreamConfig;
 
-/// A stream.
+/// The `meta.inf` of a stream.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct StreamMeta {
-    /// When it was made.
+    /// Creation time.
     pub created: GoTime,
-    /// Its configuration.
+    /// Stream configuration.
     pub config: StreamConfig,
 }
 
-/// A consumer.
+/// The `meta.inf` of a consumer.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ConsumerMeta {
-    /// When it was made.
+    /// Creation time.
     pub created: GoTime,
-    /// Its name.
+    /// Consumer name.
     pub name: String,
-    /// Its configuration.
+    /// Consumer configuration.
     pub config: ConsumerConfig,
 }
 
@@ -59,15 +59,15 @@ impl GoFields for ConsumerMeta {
 }
 
 impl StreamMeta {
-    /// Reads the file.
+    /// Parses the file.
     ///
     /// # Errors
-    /// Why it makes no sense.
+    /// The text of the JSON error.
     pub fn read(file: &[u8]) -> Result<Self, String> {
         json::from_slice(file).map_err(|error| error.to_string())
     }
 
-    /// Content of the file.
+    /// Encodes the file.
     #[must_use]
     pub fn write(&self) -> Vec<u8> {
         json::to_vec(self)
@@ -75,15 +75,15 @@ impl StreamMeta {
 }
 
 impl ConsumerMeta {
-    /// Reads the file.
+    /// Parses the file.
     ///
     /// # Errors
-    /// Why it makes no sense.
+    /// The text of the JSON error.
     pub fn read(file: &[u8]) -> Result<Self, String> {
         json::from_slice(file).map_err(|error| error.to_string())
     }
 
-    /// Content of the file.
+    /// Encodes the file.
     #[must_use]
     pub fn write(&self) -> Vec<u8> {
         json::to_vec(self)

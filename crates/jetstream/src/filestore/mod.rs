@@ -1,16 +1,16 @@
-//! The files in which nats-server keeps streams, as bytes: reads and writes their content, never the files themselves.
+//! Parses and encodes the files of nats-server's file store. Works on byte buffers and does no I/O.
 //!
 //! ```text
 //! jetstream/<account>/streams/<stream>/
-//!     meta.inf  meta.sum                    configuration, and its checksum     StreamMeta, Sums
+//!     meta.inf  meta.sum                    configuration, and its checksum     StreamMeta, Checksums
 //!     sources.db                            positions in its sources            SourcesState
 //!     msgs/1.blk  2.blk …                   messages in order                   Block, BlockWriter, Walk
 //!     msgs/index.db                         which of them are deleted           Index
-//!     obs/<consumer>/meta.inf  meta.sum     configuration, and its checksum     ConsumerMeta, Sums
+//!     obs/<consumer>/meta.inf  meta.sum     configuration, and its checksum     ConsumerMeta, Checksums
 //!     obs/<consumer>/o.dat                  deliveries and acknowledgements     ConsumerState
 //! ```
-//! In an encrypted store there are `meta.key` and `1.key` as well: Keys opens them, and their FileKey the rest.
-//! No input makes it panic: damage is an error or a [`Record::Damaged`].
+//! An encrypted store also has key files such as `meta.key` and `1.key`. [`Keys`] decrypts these, and the resulting
+//! [`FileKey`] decrypts the data. No input causes a panic: damage yields an error or a [`Record::Damaged`].
 
 mod block;
 mod cipher;

@@ -46,7 +46,7 @@ impl SourcesState {
         Some(Self { next_seq, positions })
     }
 
-    /// Content of the file.
+    /// Encodes the file.
     #[must_use]
     pub fn write(&self) -> Vec<u8> {
         let mut out = vec![VERSION];

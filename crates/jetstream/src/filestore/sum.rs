@@ -1,4 +1,4 @@
-//! Checksums: `HighwayHash` of 64 bits, keyed by the name of what a file belongs to. Compares, never repairs.
+//! nats-server's checksums: 64-bit `HighwayHash`, keyed by the name of the stream, block or consumer.
 
 use highway::{HighwayHash as _, HighwayHasher, Key};
 use sha2::{Digest as _, Sha256};
@@ -6,7 +6,7 @@ use sha2::{Digest as _, Sha256};
 /// Length of a checksum, bytes.
 pub(super) const LEN: usize = 8;
 
-/// Checksums of one stream, block or consumer.
+/// Computes the checksums of one stream, block or consumer.
 #[derive(Debug, Clone)]
 pub struct Sums([u64; 4]);
 
@@ -38,7 +38,7 @@ impl Sums {
         Self::named(&format!("{stream}-{index}"))
     }
 
-    /// Checksum of `parts`, one behind the other.
+    /// Checksum of the concatenation of `parts`.
     #[must_use]
     pub fn sum(&self, parts: &[&[u8]]) -> [u8; LEN] {
         let mut hasher = HighwayHasher::new(Key(self.0));
@@ -48,7 +48,7 @@ impl Sums {
         hasher.finalize64().to_le_bytes()
     }
 
-    /// Checksum of a configuration as its `meta.sum` has it.
+    /// Checksum of `file` in hex, as stored in `meta.sum`.
     #[must_use]
     pub fn written(&self, file: &[u8]) -> String {
         self.sum(&[file])

@@ -1,4 +1,4 @@
-//! Files as nats-server 2.15.1 wrote them, and files damaged in every way. Reads no file.
+//! Tests with file contents written by nats-server 2.15.1, and with damaged ones.
 
 use std::convert::Infallible;
 
@@ -14,7 +14,7 @@ fn hex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// Messages that a walk over `blocks` finds, and what it misses.
+/// Walks `blocks`; returns the live sequences, the lost ranges and the layout.
 fn walk(layout: Layout, blocks: &[Block]) -> (Vec<u64>, Vec<(u64, u64)>, Layout) {
     let (mut messages, mut lost) = (Vec::new(), Vec::new());
     let mut found = |found: Found<'_>| -> Result<(), Infallible> {
@@ -138,7 +138,7 @@ fn written_blocks_are_read_back() {
         (second.headers, second.payload),
         (&b"NATS/1.0\r\nA: b\r\n\r\n"[..], &[b'p'; 40][..])
     );
-    // Another block's checksums do not fit.
+    // The checksums of another block do not match.
     let other = Block::open("S", 4, block(1..=9)).unwrap();
     assert!(
         other
@@ -261,7 +261,7 @@ proptest! {
         if let Some(state) = ConsumerState::read(&bytes) {
             let _written = state.write();
         }
-        // A right checksum does not make a right index.
+        // A valid checksum does not imply a valid index.
         bytes.splice(0..2, [11, 4]);
         let sum = Sums::of_stream("S").sum(&[&bytes]);
         bytes.extend_from_slice(&sum);

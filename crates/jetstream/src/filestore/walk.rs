@@ -1,9 +1,7 @@
-//! Walks over the blocks of a stream: tells messages from deleted ones, and names damaged ranges. The index is right up to its
-//! last sequence; tombstones name later deletions. Where the index is missing or old, a first pass over all blocks gathers
-//! them.
+//! Iterates over the blocks of a stream, skipping deleted messages and reporting damaged ranges.
 //!
-//! The index is right up to the last sequence it has; tombstones tell of what was deleted behind it. Where the index is missing
-//! or old, a first look over all blocks gathers them.
+//! The index is authoritative up to its last sequence; tombstones record later deletions. If the index is missing or
+//! stale, a first pass over all blocks collects the tombstones.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +11,7 @@ use super::index::Index;
 /// Shortest record, bytes.
 const RECORD_MIN: u64 = 30;
 
-/// Facts about which messages are left.
+/// Tracks which messages of a stream are live, from its index and tombstones.
 #[derive(Debug, Clone, Default)]
 pub struct Layout {
     index: Option<Index>,
@@ -23,7 +21,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Begins with the index, if it can be read.
+    /// Starts from the index, if it was readable.
     #[must_use]
     pub fn new(index: Option<Index>) -> Self {
         let (last_seq, last_ts_ns) = index.as_ref().map_or((0, 0), |i| (i.last_seq, i.last_ts_ns));
@@ -35,7 +33,7 @@ impl Layout {
         }
     }
 
-    /// Whether the index knows everything, so that the blocks need no first look: `last` is the last block and its number.
+    /// Whether the index is up to date, so that no first pass is needed. `last` is the last block with its number.
     #[must_use]
     pub fn is_complete(&self, last: Option<(u32, &Block)>) -> bool {
         let Some(index) = &self.index else {
@@ -48,7 +46,7 @@ impl Layout {
         }
     }
 
-    /// Takes a first look at a block.
+    /// First pass: collects a block's tombstones and its last sequence.
     pub fn look(&mut self, block: &Block) {
         for record in block.records() {
             let (seq, ts_ns) = match record {
@@ -67,19 +65,19 @@ impl Layout {
         }
     }
 
-    /// Last sequence that was given, 0 for none.
+    /// Last assigned sequence, 0 for none.
     #[must_use]
     pub const fn last_seq(&self) -> u64 {
         self.last_seq
     }
 
-    /// When the last message was stored, nanoseconds since 1970.
+    /// Timestamp of the last message, nanoseconds since the Unix epoch.
     #[must_use]
     pub const fn last_ts_ns(&self) -> i64 {
         self.last_ts_ns
     }
 
-    /// Whether a message of this sequence is left, as far as is known: without an index every gap may be a deletion.
+    /// Whether `seq` is not known to be deleted. Without an index, any gap may be a deletion.
     fn is_left(&self, seq: u64) -> bool {
         if self.tombstones.contains(&seq) {
             return false;
@@ -94,16 +92,16 @@ impl Layout {
     }
 }
 
-/// Outcomes of a walk.
+/// An item found by a [`Walk`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found<'a> {
-    /// A message.
+    /// A live message.
     Message(Message<'a>),
-    /// Messages that should be there and cannot be read.
+    /// Messages that should exist but are unreadable.
     Lost {
-        /// The first.
+        /// First sequence of the range.
         first: u64,
-        /// The last.
+        /// Last sequence of the range.
         last: u64,
     },
 }
@@ -112,14 +110,14 @@ pub enum Found<'a> {
 #[derive(Debug, Clone)]
 pub struct Walk {
     layout: Layout,
-    /// Last sequence passed.
+    /// Last sequence visited.
     passed: u64,
-    /// Damaged bytes since.
+    /// Damaged bytes since that sequence.
     damaged: u64,
 }
 
 impl Walk {
-    /// Begins in front of the first block.
+    /// Starts before the first block.
     #[must_use]
     pub const fn new(layout: Layout) -> Self {
         Self {
@@ -129,7 +127,7 @@ impl Walk {
         }
     }
 
-    /// Goes over the next block; `None` for one that cannot be read at all.
+    /// Visits the next block; pass `None` for an unreadable one.
     ///
     /// # Errors
     /// An error of `found` ends the walk.
@@ -162,7 +160,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Behind the last block.
+    /// Finishes after the last block, and reports messages that are missing at the end.
     ///
     /// # Errors
     /// An error of `found` ends the walk.
@@ -171,7 +169,7 @@ impl Walk {
         Ok(self.layout)
     }
 
-    /// Goes over sequences that have no record: they were deleted, or are lost.
+    /// Skips the sequences up to `to`, which have no record, and reports those that are lost rather than deleted.
     fn pass<E>(&mut self, to: u64, found: &mut dyn FnMut(Found<'_>) -> Result<(), E>) -> Result<(), E> {
         let damaged = std::mem::take(&mut self.damaged);
         let from = self.passed.saturating_add(1);
@@ -190,7 +188,8 @@ impl Walk {
                 missing.for_each(|seq| lost.add(seq, seq));
             }
         }
-        // Without an index gaps are deletions, unless damage is there: no more messages than fit into it.
+        // Beyond the index, a gap counts as deleted unless it has damaged bytes. Then as many messages count as lost as
+        // would fit into those bytes.
         let most = damaged / RECORD_MIN;
         if most > 0 {
             unknown = unknown.max(to.saturating_sub(most - 1));

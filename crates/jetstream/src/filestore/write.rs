@@ -32,7 +32,8 @@ impl BlockWriter {
         self.bytes.is_empty()
     }
 
-    /// Adds a message. Returns whether nats-server would read it: one that is too long is left out.
+    /// Adds a message. Returns `false` and skips it if nats-server could not read it, for example because it is too
+    /// long.
     pub fn add(&mut self, message: &Message<'_>) -> bool {
         let headers_len = if message.headers.is_empty() {
             0
@@ -62,7 +63,7 @@ impl BlockWriter {
         true
     }
 
-    /// Adds the note that a message was there and was deleted: it keeps its sequence from being given again.
+    /// Adds an erased record, so that nats-server does not reuse the sequence of a deleted message.
     pub fn add_erased(&mut self, seq: u64, ts_ns: i64) {
         let seq = seq | ERASED;
         let start = self.bytes.len();
@@ -79,7 +80,7 @@ impl BlockWriter {
         self.bytes.extend_from_slice(&subject_len.to_le_bytes());
     }
 
-    /// Content of the file.
+    /// Returns the content of the file.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
         self.bytes

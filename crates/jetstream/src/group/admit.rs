@@ -16,18 +16,18 @@ use crate::effect::Effects;
 /// Form of a create request, by its subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Form<'a> {
-    /// `CONSUMER.CREATE.<stream>`: an ephemeral named by the server.
+    /// `CONSUMER.CREATE.<stream>`: an ephemeral consumer that the server names.
     Unnamed,
     /// `CONSUMER.CREATE.<stream>.<consumer>[.<filter>]`.
     Named {
-        /// Its name.
+        /// Consumer name.
         consumer: &'a str,
-        /// Its only filter.
+        /// The consumer's only filter.
         filter: Option<&'a str>,
     },
     /// `CONSUMER.DURABLE.CREATE.<stream>.<consumer>`.
     Durable {
-        /// Its name.
+        /// Consumer name.
         consumer: &'a str,
     },
 }
@@ -41,10 +41,10 @@ pub enum Admitted {
     Proposed(Command),
 }
 
-/// Checks the request against its subject. To be called first.
+/// Checks the request against its subject. Call before [`StreamGroup::admit_consumer`].
 ///
 /// # Errors
-/// nats-server's.
+/// The error that nats-server returns.
 pub fn check_form(stream: &str, form: Form<'_>, request: &mut CreateRequest) -> Result<(), ApiError> {
     let config = &mut request.config;
     if request.stream_name != stream {
@@ -104,11 +104,11 @@ fn bare(config: &ConsumerConfig) -> ConsumerConfig {
 }
 
 impl StreamGroup {
-    /// Decides on a request that passed [`check_form`]. `name` is for a consumer without one; `fx` knows the interest
-    /// in subjects.
+    /// Validates a request that passed [`check_form`]. `name` generates a name if the request has none; `fx` is queried
+    /// for interest.
     ///
     /// # Errors
-    /// nats-server's.
+    /// The error that nats-server returns.
     pub fn admit_consumer(
         &mut self,
         request: CreateRequest,
@@ -131,7 +131,7 @@ impl StreamGroup {
         let existing = self.consumers.lookup(&config.name);
         let mut durable = !config.durable_name.is_empty();
         if let Some(old) = existing.and_then(|id| self.consumers.config(id)) {
-            // Only a pause request changes it later.
+            // After creation, only a pause request changes `pause_until`.
             config.pause_until = old.pause_until;
             // A consumer that was durable stays without an inactive threshold.
             durable = !old.durable_name.is_empty() || old.inactive_threshold.0 == 0;
@@ -182,7 +182,7 @@ impl StreamGroup {
         let Some(old) = self.consumers.config(id) else {
             return Err(errors::CONSUMER_DOES_NOT_EXIST);
         };
-        // On a single nats-server, an ephemeral consumer never equals one to be created.
+        // On a standalone nats-server, a create request never matches an existing ephemeral consumer.
         let fresh = action == ConsumerAction::Create && old.durable_name.is_empty() && self.replica.is_none();
         let same_metadata = action == ConsumerAction::Create || old.metadata == config.metadata;
         if bare(old) == bare(&config) && !fresh && same_metadata {
@@ -201,10 +201,10 @@ impl StreamGroup {
         }))
     }
 
-    /// Checks the existing consumers against a new configuration of the stream.
+    /// Checks the existing consumers against the consumer limits of a new stream configuration.
     ///
     /// # Errors
-    /// nats-server's, with the names of those that do not.
+    /// The error that nats-server returns, with the names of the consumers that exceed the limits.
     pub fn check_consumers(&self, stream: &StreamConfig) -> Result<(), ApiError> {
         let limits = &stream.consumer_limits;
         let over = |config: &ConsumerConfig| {
@@ -222,12 +222,12 @@ impl StreamGroup {
         )))
     }
 
-    /// On a work queue each message has one consumer.
+    /// Checks that each message of a work queue matches at most one consumer.
     fn check_unique(&self, config: &ConsumerConfig, except: Option<u32>) -> Result<(), ApiError> {
         if self.stream.config().retention != Retention::WorkQueue || config.direct || config.sourcing {
             return Ok(());
         }
-        // Changes that an update may not make have errors of their own.
+        // For an update, `check_update` rejects changes of these policies with other errors.
         if except.is_none() {
             if !matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::FlowControl) {
                 return Err(errors::CONSUMER_WQ_REQUIRES_EXPLICIT_ACK);

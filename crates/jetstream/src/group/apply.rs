@@ -13,15 +13,15 @@ use crate::command::{Command, push_range};
 use crate::consumer::Consumers;
 use crate::effect::Effects;
 
-/// Messages that left the store while an entry was applied.
+/// Collects the messages that the store removes while an entry is applied.
 #[derive(Default)]
 struct Gone {
     messages: Vec<(Seq, Vec<u8>)>,
-    /// Whether consumers need to know which messages left.
+    /// Whether to fill `messages`, for the consumers.
     heard: bool,
     /// The last message stored.
     newest: Seq,
-    /// For messages that a newer one evicted, its sequence; kept only when needed.
+    /// Maps each evicted message to the message that evicted it. Only tracked for republishing.
     causes: Option<HashMap<Seq, Seq>>,
 }
 
@@ -33,7 +33,7 @@ impl Gone {
         }
     }
 
-    /// Whether `seq` had already left when `came` was stored.
+    /// Whether `seq` was already evicted when message `stored` was added.
     fn left_before(&self, seq: Seq, came: Seq) -> bool {
         let causes = self.causes.as_ref();
         causes
@@ -61,7 +61,7 @@ impl Removed for Gone {
     }
 }
 
-/// Which of the messages that no consumer holds leave a stream with interest retention.
+/// Which unneeded messages to remove from a stream with interest retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Release {
     /// Messages that match a consumer's filters.
@@ -169,7 +169,7 @@ impl StreamGroup {
         kept.collect()
     }
 
-    /// Removes a schedule that this message completes.
+    /// Updates the schedules for a stored message, and purges a schedule that it completes or cancels.
     fn note_schedule(&mut self, record: RecordView<'_>, now: Now, fx: &mut dyn Effects) {
         let Some(subject) = self.stream.note_schedule(record, now) else {
             return;
@@ -186,7 +186,7 @@ impl StreamGroup {
         }
     }
 
-    /// Does the follow-up work of a stored message.
+    /// Updates source positions, TTLs, the duplicate window and consumers for a stored message.
     fn note_stored(&mut self, record: RecordView<'_>) {
         let skipped = record.flags() & flags::SKIP != 0;
         if record.flags() & flags::SOURCED != 0 {
@@ -245,7 +245,7 @@ impl StreamGroup {
             Command::Expire { ranges } => {
                 self.remove_ranges(&ranges, now, fx);
                 self.stream.expiring = false;
-                // Followers never ask for expiries, and would keep them.
+                // Followers never query expiries, so drop the entries of removed messages here.
                 self.stream.late_ttls.next_ns(self.stream.store.as_ref());
                 Outcome::Done
             }
@@ -265,7 +265,8 @@ impl StreamGroup {
                 Outcome::Consumer(id)
             }
             Command::ConsumerDelete { id } => {
-                // Unfinished messages of a consumer in memory stay for the one its client creates after a restart.
+                // Unacknowledged messages of a memory consumer stay for the consumer that its client creates after a
+                // restart.
                 let is_volatile = self.consumers.config(id).is_some_and(|c| c.mem_storage);
                 let name = self.consumers.apply_delete(id, "409 Consumer Deleted", fx);
                 if name.is_some() && !(self.restoring && is_volatile) {
@@ -322,10 +323,11 @@ impl StreamGroup {
             self.stream.late_ttls.search(store, store.state().last_seq);
         }
         self.removed(gone, false, now, fx);
-        // Retention changed to `interest`: without consumers all messages leave now, otherwise the acknowledged ones.
+        // If retention changed to `interest`, remove the acknowledged messages, or all of them if there are no
+        // consumers.
         let turned = self.stream.config.retention == Retention::Interest && before != Retention::Interest;
         if turned && !self.has_consumers() {
-            // Replicas may know different schedules, so their leader decides what leaves.
+            // Replicas may differ in the schedules they know, so the leader decides what is removed.
             if self.stream.schedules.len() == 0 && self.replica.is_none() {
                 self.apply_purge("", 0, 0, now, fx);
             } else {
@@ -368,12 +370,12 @@ impl StreamGroup {
         Outcome::Purged(count)
     }
 
-    /// Removes messages that only a deleted or changed consumer held.
+    /// Removes messages that only a deleted or updated consumer needed.
     fn release_after_change(&mut self) {
         self.release(Release::All);
     }
 
-    /// Removes messages that no consumer holds. During replay this waits for its end.
+    /// With interest retention, removes messages that no consumer needs. During replay this is deferred to its end.
     pub(super) fn release(&mut self, which: Release) {
         match which {
             _ if self.stream.config.retention != Retention::Interest => {}
@@ -383,13 +385,13 @@ impl StreamGroup {
         }
     }
 
-    /// Removes messages that no consumer holds any more, after one was deleted or changed. Schedules stay until they
-    /// are due.
+    /// With interest retention, queues all messages that no consumer needs for removal. Schedules stay until they are
+    /// due.
     pub(super) fn release_all(&mut self) {
         self.release_where(|_, _| true);
     }
 
-    /// The same for subjects that pass `is_chosen`.
+    /// Like [`Self::release_all`], for the subjects that pass `is_chosen`.
     fn release_where(&mut self, is_chosen: fn(&mut Consumers, &[u8]) -> bool) {
         if self.stream.config.retention != Retention::Interest {
             return;

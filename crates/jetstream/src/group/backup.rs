@@ -63,7 +63,7 @@ impl StreamGroup {
         (state, self.stream.store.snapshot(self.applied, Bytes::new()))
     }
 
-    /// Pins the messages as they are now, with their state.
+    /// Returns the stream's state and a snapshot of its messages.
     pub fn pin(&mut self) -> (StreamState, Snapshot) {
         let state = self.state();
         (state, self.stream.store.snapshot(self.applied, Bytes::new()))
@@ -72,7 +72,7 @@ impl StreamGroup {
     /// Stores a message from an archive.
     ///
     /// # Errors
-    /// When it does not fit behind those before it.
+    /// If the message is invalid, or its sequence is not above the previous one.
     pub fn unpack_message(&mut self, entry: &Entry) -> Result<(), ApiError> {
         let bad = || errors::stream_restore("archive: invalid archive stream");
         let last = self.stream.overlay.last_seq;
@@ -107,11 +107,11 @@ impl StreamGroup {
         Ok(())
     }
 
-    /// Ends a restore: skips sequences that the stream had given up behind its last message, and restores the
-    /// consumers. Sources resume from the restored messages, so those must be applied first.
+    /// Ends a restore: skips to the archive's last sequence, and restores the consumers. Sources resume from the
+    /// restored messages, so those must be applied first.
     ///
     /// # Errors
-    /// When a consumer cannot be read.
+    /// If a consumer cannot be decoded.
     pub fn unpack_end(
         &mut self,
         last: u64,
@@ -134,7 +134,8 @@ impl StreamGroup {
         Ok(())
     }
 
-    /// The same for a stream out of nats-server's files, whose last message came at `last_ts_ns`.
+    /// Like [`Self::unpack_end`], for an import from nats-server's files. `last_ts_ns` is the timestamp of the last
+    /// message.
     pub fn take_files(&mut self, last: u64, last_ts_ns: i64, consumers: Vec<(ConsumerMeta, ConsumerState)>) {
         if last > self.stream.overlay.last_seq.0 {
             self.give_up(Seq(last), last_ts_ns);
@@ -154,8 +155,8 @@ impl StreamGroup {
         })
     }
 
-    /// Takes positions out of nats-server's files, once all messages are applied. Returns whether one of them differs
-    /// from the headers of the messages: only a checkpoint keeps it then.
+    /// Imports source positions from nats-server's files; call once all messages are applied. Returns whether a
+    /// position differs from the message headers. In that case only a checkpoint makes it durable.
     pub fn take_sources_state(&mut self, file: SourcesState) -> bool {
         let is_current = file.next_seq > self.state().last_seq;
         let mut has_changed = false;
@@ -173,7 +174,7 @@ impl StreamGroup {
             }
         }
         if has_changed {
-            // An entry that changes nothing: checkpoints from its index on have the positions.
+            // Propose a no-op, so that checkpoints from its index on include the positions.
             self.propose_in_order(&Command::Expire { ranges: Vec::new() }, None);
         }
         has_changed

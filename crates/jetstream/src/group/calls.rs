@@ -21,12 +21,12 @@ use crate::stream::value;
 const EXPIRE_MAX: usize = 10_000;
 
 impl StreamGroup {
-    /// Takes a pull request.
+    /// Handles a pull request for consumer `id`.
     pub fn on_pull(&mut self, id: u32, now: Now, reply: &[u8], body: &[u8], fx: &mut dyn Effects) {
         self.consumers.on_pull(id, now, reply, body, fx);
     }
 
-    /// A client acknowledges a delivery.
+    /// Handles an acknowledgement for consumer `id`. The reply, if requested, is sent once the ack is committed.
     pub fn on_ack(
         &mut self,
         id: u32,
@@ -58,7 +58,7 @@ impl StreamGroup {
         }
     }
 
-    /// Takes the client's answer to flow control; its headers may acknowledge messages.
+    /// Handles a client's flow control reply, whose headers may acknowledge messages.
     pub fn on_flow_reply(&mut self, id: u32, now: Now, subject: &[u8], block: &[u8], fx: &mut dyn Effects) {
         self.consumers.on_flow_reply(id, subject, now);
         let taken = self.consumers.get_mut(id).map(|c| std::mem::take(&mut c.taken));
@@ -91,7 +91,8 @@ impl StreamGroup {
         message.is_ok_and(|m| consumer.is_some_and(|c| c.filters.matches(m.subject())))
     }
 
-    /// Removes messages that a consumer has finished, if retention says so and no other consumer needs them.
+    /// Queues acknowledged messages for removal, if retention removes them and no other consumer needs them. A follower
+    /// reports them to the leader instead.
     pub(super) fn let_go(&mut self, first: u64, last: u64) {
         if let Some(replica) = self.replica.as_mut().filter(|r| !r.leads) {
             if self.stream.config.retention != Retention::Limits {
@@ -120,12 +121,12 @@ impl StreamGroup {
         }
     }
 
-    /// Lets consumers deliver at most `budget` messages. Returns whether there is more.
+    /// Delivers at most `budget` messages. Returns whether there is more to deliver.
     pub fn run(&mut self, now: Now, fx: &mut dyn Effects, budget: usize) -> bool {
         if self.is_following() && (self.consumers.is_empty() || !self.is_heard(now)) {
             return false;
         }
-        // Each delivery adds a change. The commit that frees the way for these changes leads to another run.
+        // Backpressure: each delivery adds a change. The commit that unblocks these changes triggers another run.
         let of_groups = self.replica.as_ref().map_or(0, |r| r.groups.unlogged().0);
         if self.consumers.changed_bytes() + of_groups > UNLOGGED_BYTES_MAX {
             return false;
@@ -172,7 +173,7 @@ impl StreamGroup {
         }
     }
 
-    /// Expires messages, and leaves markers where the stream wants them.
+    /// Proposes the removal of expired messages, and writes delete markers if they are configured.
     fn expire_messages(&mut self, now: Now) {
         if self.stream.expiring {
             return;
@@ -185,7 +186,7 @@ impl StreamGroup {
         let mut ranges = Vec::new();
         for item in due {
             if marks {
-                // Schedules that do not fit the batch stay due.
+                // Messages that do not fit into this batch stay due.
                 if self.batch_is_full() {
                     break;
                 }
@@ -220,7 +221,7 @@ impl StreamGroup {
             let left = u64::try_from(at.saturating_sub(now.wall_ns)).unwrap_or(0);
             now.mono_ns.saturating_add(left)
         });
-        // Changes that come due while an entry is in flight go with the next.
+        // Changes that become due while an entry is in flight go into the next entry.
         let is_idle = self.in_flight.is_empty();
         let changes = self.changes_due.filter(|_| is_idle);
         let again = self.remove_again_due.filter(|_| is_idle);
@@ -239,7 +240,7 @@ impl StreamGroup {
         .min()
     }
 
-    /// Queues a command; its outcome comes with `ticket`.
+    /// Queues a command. Its outcome is reported with `ticket`.
     pub fn propose(&mut self, command: Command, ticket: Option<Ticket>) {
         if let Some(last) = self.jump_of(&command) {
             self.propose_in_order(&command, ticket);
@@ -249,7 +250,8 @@ impl StreamGroup {
         self.commands.push_back((command, ticket));
     }
 
-    /// The sequence up to which `command` skips, if that is past the last one assigned: later messages come after it.
+    /// The sequence that `command` skips to, if that is beyond the last assigned one. Later messages must be numbered
+    /// after it.
     fn jump_of(&self, command: &Command) -> Option<Seq> {
         let last = match command {
             Command::Purge { filter, up_to, .. } if filter.is_empty() => up_to.checked_sub(1)?,
@@ -259,10 +261,10 @@ impl StreamGroup {
         (last > self.stream.overlay.last_seq.0).then_some(Seq(last))
     }
 
-    /// Whether a message may be deleted.
+    /// Checks that message `seq` may be deleted.
     ///
     /// # Errors
-    /// nats-server's.
+    /// The error that nats-server returns.
     pub fn check_delete(&self, seq: u64) -> Result<(), ApiError> {
         if self.stream.config.sealed {
             return Err(errors::STREAM_SEALED);
@@ -291,10 +293,10 @@ impl StreamGroup {
         }
     }
 
-    /// Whether the stream may be purged.
+    /// Checks that the stream may be purged.
     ///
     /// # Errors
-    /// nats-server's.
+    /// The error that nats-server returns.
     pub fn check_purge(&self) -> Result<(), ApiError> {
         if self.stream.config.sealed {
             return Err(errors::STREAM_SEALED);
@@ -305,7 +307,7 @@ impl StreamGroup {
         Ok(())
     }
 
-    /// Everything that CONSUMER.INFO shows.
+    /// Builds the CONSUMER.INFO response.
     #[must_use]
     pub fn consumer_info(&self, id: u32, now: Now) -> Option<ConsumerInfo> {
         let mut info = self.consumers.info(id, now)?;
@@ -324,12 +326,12 @@ impl StreamGroup {
         Command::ConsumerCreate(Box::new(created))
     }
 
-    /// Resets a consumer at once; [`Self::tell_when_written`] reports when that is durable.
+    /// Resets a consumer at once; [`Self::notify_when_durable`] reports when that is durable.
     pub fn reset_consumer(&mut self, id: u32, next: u64, now: Now) {
         self.consumers.reset(id, next, self.stream.store.as_mut(), now);
     }
 
-    /// Resets a consumer once the log has the command; `ticket` gets the outcome.
+    /// Proposes a consumer reset, which takes effect when it is committed. `ticket` gets the outcome.
     pub fn propose_reset(&mut self, id: u32, next: u64, ticket: Option<Ticket>) {
         let mut change = reset_change(next);
         self.consumers.put_again(id, &mut change);
@@ -343,7 +345,7 @@ impl StreamGroup {
     pub(super) fn start_over(&mut self, id: u32, next: u64, now: Now) {
         let store = self.stream.store.as_mut();
         self.consumers.apply_reset(id, next, store, now);
-        // As on nats-server, a reset releases messages that only this consumer held.
+        // As on nats-server, a reset releases the messages that only this consumer needed.
         self.release_all();
     }
 
@@ -371,10 +373,11 @@ impl StreamGroup {
         self.stream.store.label().clone()
     }
 
-    /// Sequence for a reset: behind the ack floor, or `seq` if the deliver policy allows it.
+    /// Returns the sequence to reset to: the one after the ack floor if `seq` is 0, else `seq` if the deliver policy
+    /// allows it.
     ///
     /// # Errors
-    /// nats-server's.
+    /// The error that nats-server returns.
     pub fn check_reset(&self, id: u32, seq: u64) -> Result<u64, ApiError> {
         let consumer = self.consumers.get(id).ok_or(errors::CONSUMER_NOT_FOUND)?;
         if seq == 0 {

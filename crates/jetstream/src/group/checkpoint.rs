@@ -1,4 +1,17 @@
-//! Encodes a stream's state for checkpoints, without its messages, and restores it.
+//! Checkpoints: the state of a stream at one log index, without its messages, which the store keeps.
+//!
+//! A checkpoint holds, in this order: configuration, creation time, the ids in the duplicate window, consumers, source
+//! positions, schedules, the `starts_at_one` flag, and the consumers' own raft groups. New fields are appended, so that
+//! checkpoints of earlier versions stay readable.
+//!
+//! An unreplicated stream encodes its live consumers, so no entry may be in flight. A replica encodes only committed
+//! state and can take a checkpoint at any time. Replicas at the same index produce the same bytes, which are also used
+//! for [`StreamGroup::install_snapshot`] and [`StreamGroup::digest`].
+//!
+//! Recovery is [`StreamGroup::restore`], then [`StreamGroup::replay`] for each later entry, then
+//! [`StreamGroup::restored`]; a replica stays a follower until [`StreamGroup::lead`]. Pull requests, open batches and
+//! unlogged deliveries are lost in a crash. Messages whose delivery was not logged are delivered again, and ack waits
+//! restart.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::stream::StreamConfig;
@@ -9,8 +22,8 @@ use crate::clock::Now;
 use crate::consumer::{Applied, Names, put, put_bytes, take, take_bytes};
 use crate::source::Position;
 
-/// Key among the origins' positions for the last message whose TTL was allowed later. No origin has this key, and earlier
-/// versions carry it along.
+/// Reserved key among the source positions, which stores `LateTtls::last`. No source has this
+/// key, and earlier versions preserve it.
 const LATE_TTLS: &str = "";
 
 impl StreamGroup {
@@ -29,7 +42,7 @@ impl StreamGroup {
         group.begun_from(checkpoint, now)
     }
 
-    /// Restores a [replica](Self::replicate). Its consumers stay as committed entries left them: live ones would skip
+    /// Restores a [replica](Self::replicate). Loads only the committed consumer state: live consumers would skip
     /// messages that were deleted after the checkpoint.
     #[must_use]
     pub fn restore_replica(
@@ -48,7 +61,7 @@ impl StreamGroup {
         group
     }
 
-    /// Continues from `checkpoint`, under its configuration and not the original one, whose limits may be lower.
+    /// Loads `checkpoint`, then applies its limits rather than those of the original configuration, which may be lower.
     fn begun_from(mut self, checkpoint: Option<(LogIndex, &[u8])>, now: Now) -> Self {
         self.restoring = true;
         if let Some((applied, mut bytes)) = checkpoint {
@@ -59,7 +72,7 @@ impl StreamGroup {
         self
     }
 
-    /// Reads configuration and creation time out of a checkpoint, for streams that nothing else describes.
+    /// Reads the configuration and creation time from a checkpoint, for streams that have no catalog entry.
     #[must_use]
     pub fn kept_config(state: &[u8]) -> Option<(StreamConfig, GoTime)> {
         let mut bytes = state;

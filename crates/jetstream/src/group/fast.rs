@@ -1,5 +1,5 @@
-//! Fast batches: each message is stored on its own. The publisher hears of gaps and errors at once, and of durable
-//! messages at intervals and at the end.
+//! Fast batches: each message is stored individually. Gaps and errors are reported at once; durable messages are
+//! acknowledged periodically and at the end.
 
 use natterjack_jsapi::{ApiError, errors};
 use natterjack_store::Seq;
@@ -11,11 +11,12 @@ use crate::effect::Effects;
 use crate::stream::fast::{FastReply, Flowing, Op, Step};
 use crate::stream::{Incoming, Verdict, has_api_level, without_api_level};
 
-/// The `err_code` of a message that expects another last id.
+/// The `err_code` for a mismatch of `Nats-Expected-Last-Msg-Id`.
 const WRONG_LAST_MSG_ID: u16 = 10070;
 
 impl StreamGroup {
-    /// The open fast batches of a [drained](Self::is_drained) leader, for its successor; `None` without any.
+    /// Encodes the open fast batches of a [drained](Self::is_drained) leader for its successor; `None` if there are
+    /// none.
     #[must_use]
     pub fn fast_batches(&self) -> Option<Vec<u8>> {
         if self.stream.flows.is_empty() || !self.is_drained() {
@@ -27,8 +28,9 @@ impl StreamGroup {
         Some(bytes)
     }
 
-    /// Continues the [fast batches](Self::fast_batches) of the previous leader, and tells their publishers how far they are stored.
-    /// Does nothing if that leader stored further messages, since their positions are unknown.
+    /// Continues the [fast batches](Self::fast_batches) of the previous leader, and acknowledges what is stored to
+    /// their publishers. Does nothing if that leader stored more messages afterwards, since their batch positions are
+    /// unknown.
     pub fn adopt_fast_batches(&mut self, mut bytes: &[u8], now: Now, fx: &mut dyn Effects) {
         if take(&mut bytes) != Some(self.stream.store.state().last_seq.0) {
             return;
@@ -42,7 +44,7 @@ impl StreamGroup {
         }
     }
 
-    /// Takes a message of a fast batch.
+    /// Handles a message of a fast batch.
     pub(super) fn publish_fast(
         &mut self,
         now: Now,
@@ -186,8 +188,8 @@ impl StreamGroup {
         Ok(())
     }
 
-    /// Refuses a message that expects another last id but counts it. As on nats-server the batch continues, whatever it
-    /// wants for gaps.
+    /// Rejects a message with a wrong expected last id, but counts it as received. As on nats-server, the batch
+    /// continues regardless of its gap mode.
     fn pass_over(&mut self, at: &FastReply<'_>, error: ApiError) -> Result<(), ApiError> {
         if at.op == Op::Commit {
             self.stream.flows.end(at.id);

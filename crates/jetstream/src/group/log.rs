@@ -1,5 +1,5 @@
-//! Proposals to the log: batches of messages, commands, changes of consumers, each with the clients that wait for it.
-//! Writes nothing itself.
+//! Builds proposals from message batches, commands and consumer changes, and answers their clients on commit. The
+//! driver writes the log.
 
 use natterjack_jsapi::stream::PersistMode;
 use natterjack_store::{Committed, EntryBody, LogIndex, Seq, seeded};
@@ -13,16 +13,16 @@ use crate::limits::{ENTRY_BYTES, ENTRY_MESSAGES_MAX, IN_FLIGHT_ENTRIES_MAX};
 
 /// Delay before deliveries are logged, so that many share an entry, nanoseconds.
 const CHANGES_DELAY_NS: u64 = 10_000_000;
-/// The same for replicated streams, whose entries go to several disks.
+/// `CHANGES_DELAY_NS` for replicated streams, where each entry is written to several disks.
 pub(super) const REPLICA_CHANGES_DELAY_NS: u64 = 50_000_000;
 /// Time until a removal that the log refused is proposed again, nanoseconds.
 const AGAIN_DELAY_NS: u64 = 1_000_000_000;
-/// Memory of an entry beside its content, bytes.
+/// Estimated memory of an entry besides its body, bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 /// Memory assumed for an ack that waits for its confirmation, bytes.
 const ANSWER_BYTES: usize = 256;
 
-/// Consumer and sequence of a reset.
+/// Returns the consumer id and start sequence if `command` is a reset.
 pub(super) fn started_over(command: &Command) -> Option<(u32, u64)> {
     let Command::Consumers { changes, .. } = command else {
         return None;
@@ -64,12 +64,13 @@ impl StreamGroup {
         self.consumers.changed_bytes() + changes + (self.answers.len() + served + answers) * ANSWER_BYTES
     }
 
-    /// The next proposal to the log, if there is any.
+    /// Takes the next entry to propose, if any.
     pub fn take_proposal(&mut self, now: Now) -> Option<Proposal> {
         if self.in_flight.len() >= IN_FLIGHT_ENTRIES_MAX || self.refusal.is_some() || self.is_following() {
             return None;
         }
-        // A command relies on messages before it, which the log might refuse while it takes the command.
+        // An ordered command depends on the messages before it. Wait for those, since the log might reject them and
+        // accept the command.
         let is_command = |entry: &(EntryBody, Waits)| matches!(entry.0, EntryBody::Command(_));
         let may_overtake = self.in_flight.is_empty() || seeded::has("commands-early");
         if self.closed.front().is_some_and(is_command) && !may_overtake {
@@ -98,7 +99,7 @@ impl StreamGroup {
                 },
             });
         }
-        // The log might refuse earlier changes of consumers and take the reset.
+        // A reset waits for earlier consumer changes, since the log might reject those and accept the reset.
         let starts_over = |(command, _): &(Command, _)| started_over(command).is_some();
         let is_early = self.replica.is_some() && self.commands.front().is_some_and(starts_over);
         if is_early && self.in_flight.iter().any(|(.., waits)| waits.of_consumers) {
@@ -186,7 +187,8 @@ impl StreamGroup {
         }
     }
 
-    /// The log took a proposal under `index`.
+    /// Records that the log accepted `proposal` as `index`. A replica passes a proposal id instead, see
+    /// [`Self::committed_as`].
     pub fn proposed(&mut self, index: LogIndex, proposal: Proposal) {
         self.in_flight.push_back((index, proposal.body, proposal.waits));
     }
@@ -201,7 +203,7 @@ impl StreamGroup {
         self.apply_in_flight(index, index, now, fx)
     }
 
-    /// Applies the first entry in flight, which was proposed as `flight`.
+    /// Applies the oldest entry in flight as `index`, if it is `proposal_id`.
     pub(super) fn apply_in_flight(
         &mut self,
         flight: LogIndex,
@@ -265,9 +267,9 @@ impl StreamGroup {
         self.take_completed()
     }
 
-    /// Whether publishers get their acks before the messages are applied. Their next requests are handled after that
-    /// anyway. Not with republishing, which must come first, nor near a limit, where a client could miss messages that
-    /// these evict.
+    /// Whether pub acks may be sent before the messages are applied; the publishers' next requests are handled after
+    /// the apply anyway. Not with republishing, which must come first, nor near a limit, where a client could miss
+    /// messages that these evict.
     fn may_tell_early(&self, body: &EntryBody) -> bool {
         let EntryBody::Messages(batch) = body else {
             return false;

@@ -1,10 +1,21 @@
-//! A stream with its consumers, driven by one task. Every change is proposed, logged, and applied when it is committed;
-//! several entries may be in flight.
+//! A stream with its consumers, driven by one task. Every change is proposed, committed, then applied.
 //!
 //! ```text
 //!   publish ─▶ decide ─▶ open batch ─▶ take_proposal ─▶ (log) ─▶ apply ─▶ acks, consumers
-//!   API call ─▶ propose ─▶ command ───▶ take_proposal ─▶ (log) ─▶ apply ─▶ answer
+//!   API call ─▶ propose ─▶ command ───▶ take_proposal ─▶ (log) ─▶ apply ─▶ response
 //! ```
+//!
+//! - Propose: the leader validates a message and assigns its sequence and timestamp. Several entries may be in flight,
+//!   so it validates against the store plus an overlay of the uncommitted messages.
+//! - Commit: the driver logs each [`Proposal`], calls [`StreamGroup::proposed`], and calls [`StreamGroup::committed`]
+//!   in log order. If the log rejects messages, they and all later ones are rolled back.
+//! - Apply: cannot fail and depends only on the log, so replicas and restarts reach the same state.
+//!
+//! Consumers run ahead of the log. They deliver applied messages and process acks at once; their state changes are
+//! logged afterwards in batches, together with the removals that those acks cause.
+//!
+//! No pub ack or ack reply is sent before its entry is committed. A crash therefore loses only unconfirmed messages and
+//! acks, and the record of recent deliveries, which are then repeated.
 
 mod admit;
 mod apply;
@@ -47,15 +58,15 @@ pub struct Ticket(pub u64);
 /// Outcome of a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
-    /// It was done.
+    /// The command was applied.
     Done,
-    /// So many messages were purged.
+    /// The number of purged messages.
     Purged(u64),
-    /// A consumer was made, changed or paused.
+    /// The consumer with this id was created, updated, paused or reset.
     Consumer(u32),
-    /// A consumer is gone.
+    /// The consumer with this name was deleted.
     ConsumerGone(String),
-    /// The log did not take it.
+    /// The command failed, for example because the log rejected it.
     Failed(String),
 }
 
@@ -72,20 +83,20 @@ pub struct Proposal {
 /// Clients that wait for an entry.
 #[derive(Debug, Default)]
 struct Waits {
-    /// Reply subjects of publishers, concatenated; `acks` has the answer for each.
+    /// Reply subjects of publishers, concatenated; `acks` has the pub ack for each.
     replies: Vec<u8>,
     acks: Vec<Ack>,
     /// Reply subjects of clients that want their acks confirmed.
     answers: Vec<Vec<u8>>,
     ticket: Option<Ticket>,
-    /// Outcomes of commands that are reported once the messages they free are removed.
+    /// Outcomes of commands, reported once the messages that they release are removed.
     held: Vec<(Ticket, Outcome)>,
-    /// Whether the entry has changes of consumers. One such entry is in flight at a time; later changes go with the
+    /// Whether the entry has consumer changes. Only one such entry is in flight at a time; later changes go into the
     /// next.
     of_consumers: bool,
     /// Consumer and sequence of a reset in this entry.
     starts_over: Option<(u32, u64)>,
-    /// Removals it completes, see [`StreamGroup::awaited_removal`].
+    /// Value of the removal counter that this entry completes, see [`StreamGroup::awaited_removal`].
     removals: u64,
     /// For messages: time the first was received, and time of the proposal.
     received_ns: u64,
@@ -99,7 +110,7 @@ struct Ack {
     extra: Extra,
 }
 
-/// Field of a publish ack beside the sequence.
+/// Content of a pub ack besides the sequence.
 #[derive(Debug)]
 enum Extra {
     None,
@@ -111,7 +122,7 @@ enum Extra {
     Batch(Box<str>, u64),
     /// Fast batch whose only message is a duplicate.
     SeenBatch(Box<str>),
-    /// Progress of a fast batch; the next ack comes after so many messages.
+    /// Progress of a fast batch, with the number of messages until the next ack.
     Flow(u64),
 }
 
@@ -129,14 +140,15 @@ pub struct StreamGroup {
     in_flight: VecDeque<(LogIndex, EntryBody, Waits)>,
     /// Reply subjects of clients whose acks are confirmed with the next changes.
     answers: Vec<Vec<u8>>,
-    /// Finished messages, to be removed with the next entry.
+    /// Released messages, to be removed by the next entry.
     remove: Vec<(u64, u64)>,
-    /// Outcomes of commands that free messages, reported when these are removed, since the client may check.
+    /// Outcomes of commands that release messages. They are reported after the removal, since the client may check for
+    /// it.
     held: Vec<(Ticket, Outcome)>,
     /// Outcomes ready for the caller.
     completed: Vec<(Ticket, Outcome)>,
-    /// Removals that the log refused, for example on a full disk. They are proposed again with the next entry or at
-    /// `remove_again_due`.
+    /// Removals that the log rejected, for example on a full disk. They are proposed again with the next entry or at
+    /// `removal_retry_due`.
     remove_again: Vec<(u64, u64)>,
     remove_again_due: Option<u64>,
     /// Number of removals requested so far, and completed so far.
@@ -157,7 +169,7 @@ pub struct StreamGroup {
 }
 
 impl StreamGroup {
-    /// A group over an empty store.
+    /// Creates a stream over an empty store.
     #[must_use]
     pub fn new(config: StreamConfig, created: GoTime, store: Box<dyn MsgStore>, names: Names) -> Self {
         let mut group = Self::without_limits(config, created, store, names);
@@ -238,8 +250,8 @@ impl StreamGroup {
         }
     }
 
-    /// Deletes consumers in memory, as nats-server does at a restart: clients create them again and then get the
-    /// unfinished messages.
+    /// Deletes memory consumers, as nats-server does at a restart. Clients recreate them and then get the
+    /// unacknowledged messages.
     fn forget_volatile(&mut self) {
         for id in self.consumers.volatile() {
             self.consumers.apply_delete(id, "", &mut crate::effect::Silent);
@@ -259,22 +271,22 @@ impl StreamGroup {
         self.is_idle() && self.commands.is_empty()
     }
 
-    /// The last message that a reader must wait for. A publisher who awaits an ack does not read its message earlier; other
-    /// readers may, for example of a republished message.
+    /// The last message in flight that a read must wait for, because its publisher expects no ack. A publisher that
+    /// waits for an ack does not read its message earlier; other readers may, for example after a republish.
     #[must_use]
     pub fn awaited(&self) -> Option<Seq> {
         let waits = self.last_unacked != Seq::ZERO && !self.is_there(self.last_unacked);
         waits.then_some(self.last_unacked)
     }
 
-    /// Mark for [`Self::is_removed`] if finished messages are still stored: a client that acknowledged them expects
-    /// them to be gone.
+    /// Returns a token for [`Self::is_removed`] if released messages are still stored. A client that acknowledged them
+    /// expects a read not to find them.
     #[must_use]
     pub fn awaited_removal(&self) -> Option<u64> {
         (self.removals > self.removals_done).then_some(self.removals)
     }
 
-    /// Whether all messages finished before `mark` are removed, or cannot be for now.
+    /// Whether all removals requested up to `mark` are applied, or were rejected by the log for now.
     #[must_use]
     pub const fn is_removed(&self, mark: u64) -> bool {
         self.removals_done >= mark
@@ -330,7 +342,7 @@ impl StreamGroup {
         self.stream.store
     }
 
-    /// Messages and bytes of the stream.
+    /// The stream's state, as the API reports it.
     #[must_use]
     pub fn state(&self) -> StreamState {
         let consumers = match &self.replica {
@@ -340,7 +352,7 @@ impl StreamGroup {
         self.stream.state(consumers as u64)
     }
 
-    /// Everything that STREAM.INFO shows.
+    /// Builds the STREAM.INFO response.
     #[must_use]
     pub fn info(&self, now: Now) -> StreamInfo {
         let mut config = self.stream.config().clone();

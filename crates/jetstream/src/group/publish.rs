@@ -1,4 +1,4 @@
-//! Takes published messages and answers their publishers.
+//! Handles published messages and sends pub acks.
 
 use natterjack_jsapi::advisory::{self, ADVISORY_PREFIX};
 use natterjack_jsapi::pub_ack::{self, PubAck};
@@ -14,7 +14,7 @@ use crate::consumer::Consumers;
 use crate::effect::{Effects, Stored};
 use crate::stream::{Abandoned, Gathered, Held, Incoming, Verdict, fast, value, without_request_info};
 
-/// Returns a test for interest in a subject.
+/// Returns a predicate for whether retention keeps messages on a subject.
 pub(super) fn interest_in(
     retention: Retention,
     consumers: &mut Consumers,
@@ -29,8 +29,8 @@ impl StreamGroup {
         self.stream.batches.bytes()
     }
 
-    /// Takes a published message. Refusals are answered at once, everything else when it is durable. Returns the
-    /// decision; messages of an atomic batch are decided together.
+    /// Handles a published message. Rejections are answered at once, everything else when it is durable. Returns the
+    /// verdict, or `None` for a message of an atomic or fast batch.
     pub fn publish(&mut self, now: Now, message: &Incoming<'_>, fx: &mut dyn Effects) -> Option<Verdict> {
         if self.batch_is_full() {
             self.close_batch();
@@ -189,7 +189,7 @@ impl StreamGroup {
         }
     }
 
-    /// Publishes the advisory of an abandoned batch, in its account and in the system account.
+    /// Publishes the advisory for an abandoned batch, in the stream's account and in the system account.
     fn advise_abandoned(&self, now: Now, id: &[u8], why: Abandoned, fx: &mut dyn Effects) {
         let names = &self.names;
         let subject = format!("{ADVISORY_PREFIX}STREAM.BATCH_ABANDONED.{}", names.stream);
@@ -229,8 +229,8 @@ impl StreamGroup {
         self.stream.flows.expire(now, &self.stream.batch_limits);
     }
 
-    /// Acknowledges to `reply` once everything decided so far is durable: for a duplicate the original, for a batch all
-    /// its messages.
+    /// Sends an ack to `reply` once all messages accepted so far are durable. That covers the original of a duplicate,
+    /// and all messages of a batch.
     pub(super) fn ack_after_all(&mut self, reply: &[u8], seq: Seq, extra: Extra, fx: &mut dyn Effects) {
         if !self.batch.is_empty() {
             self.open.ack(reply, seq, extra);
@@ -269,7 +269,7 @@ impl StreamGroup {
         fx.send(reply, None, &[], &self.json);
     }
 
-    /// Sends the acks of durable messages.
+    /// Sends the pub acks and ack replies of a committed entry.
     pub(super) fn tell(&mut self, waits: &Waits, fx: &mut dyn Effects) {
         let mut start = 0;
         for ack in &waits.acks {

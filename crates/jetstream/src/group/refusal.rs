@@ -1,8 +1,8 @@
-//! Rolls back entries the log refused and answers their publishers. Later decisions are taken back too, so that the
-//! next message gets the sequence of the first refused one.
+//! Rolls back entries that the log rejected, and sends errors to their publishers. Later messages are rolled back too,
+//! so that the next message gets the sequence of the first rejected one.
 //!
-//! The log refuses all later messages until the caller resumes it, which it does once nothing is in flight.
-//! Until then nothing more is proposed.
+//! The log rejects all later messages until the driver resumes it, which it does once nothing is in flight. Nothing is
+//! proposed until then.
 
 use natterjack_jsapi::{errors, headers};
 use natterjack_store::{EntryBody, LogIndex};
@@ -13,7 +13,7 @@ use crate::effect::Effects;
 use crate::stream::header;
 
 impl StreamGroup {
-    /// Handles a refused proposal: answers everybody who waits for it.
+    /// Handles a proposal that the log rejected, and answers its waiting clients.
     pub fn refused(
         &mut self,
         proposal: Proposal,
@@ -44,7 +44,8 @@ impl StreamGroup {
     ) -> Option<(Ticket, Outcome)> {
         self.removals_done = self.removals_done.max(waits.removals);
         for (ticket, outcome) in waits.held {
-            // A reset that is not durable did not happen; other changes are live already and finish messages.
+            // A reset that is not durable has failed. Other commands have already taken effect and only waited for
+            // removals.
             let is_lost = outcome == Outcome::Done;
             let outcome = if is_lost {
                 Outcome::Failed(why.to_owned())
@@ -69,7 +70,7 @@ impl StreamGroup {
                 Some(Command::Skip { .. } | Command::Purge { .. }) => {
                     self.refusal.get_or_insert_with(|| why.to_owned());
                 }
-                // No client repeats these acks, so the removals are kept.
+                // Clients do not repeat these acks, so retry the removals.
                 Some(Command::Consumers { changes, remove }) => {
                     self.remove_again.extend(remove);
                     if let Some(replica) = self.replica.as_mut().filter(|_| waits.starts_over.is_none()) {
@@ -88,8 +89,8 @@ impl StreamGroup {
         waits.ticket.map(|t| (t, Outcome::Failed(why.to_owned())))
     }
 
-    /// Refuses everything that was decided after a refused message, once nothing is in flight, and restores the state
-    /// before.
+    /// Once nothing is in flight, rejects the messages accepted after a rejected one and restores the applied state.
+    /// Queued commands are proposed again.
     pub(super) fn take_back(&mut self, fx: &mut dyn Effects) {
         if !self.in_flight.is_empty() {
             return;
@@ -106,7 +107,7 @@ impl StreamGroup {
         self.refusal = None;
         self.stream.rewind();
         for (command, ticket) in kept {
-            // Gaps of a mirror are skipped again when their messages come again.
+            // A mirror skips its gaps again when it copies the messages again.
             if ticket.is_some() || !matches!(command, Command::Skip { .. }) {
                 self.propose(command, ticket);
             }

@@ -1,9 +1,19 @@
-//! One of several replicas of a stream. A follower applies committed entries, as a restart does; a leader decides as a
-//! single server does. The applied state depends on entries alone, so all replicas agree.
+//! Leader and follower roles of a replicated stream.
 //!
 //! ```text
-//!   replicate ─▶ follows ─▶ lead ─▶ leads ─▶ step_down ─▶ follows
+//!   replicate ─▶ follower ─▶ lead ─▶ leader ─▶ step_down ─▶ follower
 //! ```
+//!
+//! A follower applies committed entries through the same path as recovery. A leader accepts messages like a standalone
+//! server, and rebuilds its live consumers from the committed state when it is elected.
+//!
+//! Invariant: the applied state depends only on the log, so replicas at the same index have the same
+//! [`StreamGroup::digest`]. The leader keeps uncommitted state (message ids in flight, live consumers) separately and
+//! drops it when it steps down. Entries in flight at that point may still be committed, so their publishers get no
+//! reply.
+//!
+//! An entry may be committed although an earlier one was rejected. Message batches and ordered commands therefore name
+//! the sequence that they follow, and are void on every replica if it is not the stream's last.
 
 use natterjack_jsapi::GoTime;
 use natterjack_store::{EntryBody, LogIndex, seeded};
@@ -16,25 +26,25 @@ use crate::command::Command;
 use crate::consumer::{Applied, Consumers, MOVED, own_replicas};
 use crate::effect::Effects;
 
-/// State that only a replica has.
+/// State that only a replicated stream has.
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     pub(super) leads: bool,
-    /// Consumers as committed entries leave them.
+    /// Committed state of the consumers.
     pub(super) consumers: Applied,
-    /// Changes of consumers that the log refused, proposed again before later ones.
+    /// Consumer changes that the log rejected, to be proposed again before later ones.
     pub(super) changes_again: Vec<(u32, Vec<u8>)>,
-    /// Consumers that it serves while another replica leads.
+    /// Consumers that this server serves as a follower.
     pub(super) served: Served,
-    /// Its part in the raft groups that consumers have of their own.
+    /// The consumers' own raft groups.
     pub(super) groups: Groups,
-    /// Last of the entries without a body that the log begins with.
+    /// Last index of the initial run of entries without a body.
     empty_until: LogIndex,
 }
 
 impl StreamGroup {
-    /// Makes this stream a follower, which gets entries by [`Self::replay`] until it is asked to [lead](Self::lead). To
-    /// be called when nothing is in flight, best before any entry is replayed. Does nothing to a restored replica.
+    /// Makes this stream a follower, which receives entries through [`Self::replay`] until [`Self::lead`] is called.
+    /// Call when nothing is in flight, preferably before any replay. Does nothing on a restored replica.
     pub fn replicate(&mut self) {
         if self.replica.is_some() {
             return;
@@ -50,8 +60,8 @@ impl StreamGroup {
         self.restoring = true;
     }
 
-    /// Takes over the state of another replica at `applied`, once the store has all its messages. Returns `false` if
-    /// the state cannot be read.
+    /// Installs another replica's checkpoint `state` at index `applied`. The store must already have its messages.
+    /// Returns `false` if the state cannot be decoded.
     pub fn take_over(&mut self, applied: LogIndex, mut state: &[u8], now: Now) -> bool {
         self.stream.forget_followed();
         (self.applied, self.stream.applied) = (applied, applied);
@@ -59,7 +69,7 @@ impl StreamGroup {
             self.stream.dedup.set_apart();
         }
         let is_whole = self.decode(&mut state, now).is_some();
-        // Only now, since the message ids in the state are applied and not in flight.
+        // Enable this only after decoding, since the ids in the checkpoint are applied rather than in flight.
         self.stream.dedup.set_apart();
         self.limit();
         self.stream.rewind();
@@ -67,8 +77,8 @@ impl StreamGroup {
         is_whole
     }
 
-    /// Applies entry `index`, which has no body: a term begins, or the members change. Copies and checkpoints are
-    /// taken at such entries too, so every replica must count them as applied.
+    /// Applies entry `index`, which has no body: the start of a term or a membership change. Snapshots and checkpoints
+    /// are taken at such entries too, so every replica must count them as applied.
     pub fn apply_empty(&mut self, index: LogIndex) {
         if let Some(replica) = &mut self.replica
             && replica.empty_until == self.applied
@@ -78,7 +88,7 @@ impl StreamGroup {
         (self.applied, self.stream.applied) = (index, index);
     }
 
-    /// Whether this replica follows another one.
+    /// Whether this replica is a follower.
     #[must_use]
     pub fn is_following(&self) -> bool {
         self.replica.as_ref().is_some_and(|replica| !replica.leads)
@@ -106,8 +116,9 @@ impl StreamGroup {
         self.restored(now);
     }
 
-    /// Has a new leader propose the configuration if no entry of its log has a body. A replica without a checkpoint
-    /// begins with the stream's latest configuration, and would otherwise apply early entries under later limits.
+    /// On a new leader, proposes the configuration if no entry in the log has a body yet. A replica without a
+    /// checkpoint starts with the stream's latest configuration, and would otherwise apply early entries under later
+    /// limits.
     pub fn propose_first_config(&mut self) {
         let empty_until = self
             .replica
@@ -119,8 +130,8 @@ impl StreamGroup {
         }
     }
 
-    /// Makes this replica a follower. Ends pull requests, and returns the requests that fail with the leadership.
-    /// Publishers get no answer: entries in flight may still be committed, and then come by [`Self::replay`].
+    /// Makes this replica a follower. Ends pull requests, and returns the outcomes of all waiting commands. Publishers
+    /// get no reply: entries in flight may still be committed, and then arrive through [`Self::replay`].
     pub fn step_down(&mut self, fx: &mut dyn Effects) -> Vec<(Ticket, Outcome)> {
         self.pause_groups(fx);
         let Some(replica) = &mut self.replica else {
@@ -174,8 +185,8 @@ impl StreamGroup {
         }
     }
 
-    /// Applies a committed command to the agreed consumers. Returns `false` if this replica serves none, so that
-    /// nothing is left to do.
+    /// Applies a command to the committed consumer state. Returns `false` if this is a follower and the command needs
+    /// no further handling.
     pub(super) fn apply_to_replica(&mut self, command: &Command, now: Now, fx: &mut dyn Effects) -> bool {
         let Some(replica) = &mut self.replica else {
             return true;
@@ -203,7 +214,7 @@ impl StreamGroup {
         if leads {
             self.follow_leads(moved, now);
             if has_ended {
-                // The stream's retention may have changed while only the group heard of acks.
+                // The stream's retention may have changed while acks went only to the group.
                 self.release_all();
             }
             return true;
@@ -246,13 +257,13 @@ impl StreamGroup {
         bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
     }
 
-    /// Whether `flight` is the oldest proposal in flight.
+    /// Whether `proposal_id` is the oldest proposal in flight.
     #[must_use]
     pub fn awaits(&self, flight: LogIndex) -> bool {
         self.in_flight.front().is_some_and(|(first, ..)| *first == flight)
     }
 
-    /// Applies proposal `flight`, which was committed as entry `index`, and answers its clients.
+    /// Applies proposal `proposal_id`, which was committed as entry `index`, and answers its clients.
     pub fn committed_as(
         &mut self,
         flight: LogIndex,

@@ -1,21 +1,21 @@
-//! Infos on consumers as each replica of a stream has them.
+//! Consumer info as seen by one replica of a stream, leader or follower.
 
 use natterjack_jsapi::consumer::ConsumerInfo;
 
 use super::{StreamGroup, served};
 use crate::clock::Now;
 
-/// A consumer as a replica knows it.
+/// A replica's view of a consumer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SeenConsumer {
-    /// Its state: on a follower, as committed entries leave it.
+    /// The live state if this server serves the consumer, else the committed state.
     pub info: ConsumerInfo,
-    /// The server that serves it, if the stream's leader does not.
+    /// The server that serves the consumer, if it is not the stream's leader by default.
     pub server: Option<u64>,
 }
 
 impl StreamGroup {
-    /// All consumers that the API lists.
+    /// Returns a view of each consumer that the API lists.
     #[must_use]
     pub fn seen_consumers(&mut self, now: Now) -> Vec<SeenConsumer> {
         let ids: Vec<u32> = match &self.replica {
@@ -27,7 +27,7 @@ impl StreamGroup {
     }
 
     fn seen_consumer(&mut self, id: u32, now: Now) -> Option<SeenConsumer> {
-        // The leader does not follow what another server delivers, other than by committed entries.
+        // For a consumer served by another server, the leader uses the committed state too.
         let is_here = self.consumers.served_by(id).is_none();
         let info = self.consumers.info(id, now).filter(|_| is_here);
         let Some(replica) = &self.replica else {

@@ -1,9 +1,19 @@
-//! Consumers served by a follower. It delivers from its own replica and reports deliveries and acks to the stream's
-//! leader, which logs them. The follower repeats a report until it sees it in the log.
+//! Consumers served by a follower. The follower delivers from its own replica and reports deliveries and acks to the
+//! stream's leader, which logs them.
 //!
 //! ```text
-//!   follower:  deliver, hear acks ─▶ take_report ─▶ (leader) take_told ─▶ log ─▶ settle_served ─▶ answer acks
+//!   follower: deliver, ack ─▶ take_report ─▶ leader: on_report ─▶ log ─▶ follower: reconcile_served ─▶ confirm acks
 //! ```
+//!
+//! - Start: a follower that the log names as owner sends an empty first report with a random number, and starts serving
+//!   when that is committed. Reports from before a restart are then logged already or out of sequence.
+//! - Serving: one report is outstanding at a time, and is resent until its number appears in the log. The leader
+//!   accepts only the next number from the current owner and epoch, so a resend has no effect.
+//! - Stop: a committed handover or deletion ends the epoch. A follower also pauses deliveries while its report has been
+//!   outstanding for `REPORT_TIMEOUT_NS`, since it may have been replaced.
+//!
+//! An ack is confirmed only after its report is committed, and only the leader removes messages. If the follower
+//! crashes, its unreported deliveries and acks are lost and those messages are delivered again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,17 +27,17 @@ use crate::command::{Command, put_ranges, take_ranges};
 use crate::consumer::{ConsumerReport, Consumers, MOVED, put, put_bytes, take, take_bytes};
 use crate::effect::Effects;
 
-/// Delay before an unlogged report is repeated, nanoseconds.
+/// Delay before an uncommitted report is resent, nanoseconds.
 const AGAIN_NS: u64 = 250_000_000;
-/// A follower stops delivering when its report is unlogged for this long, since another server may serve by now,
-/// nanoseconds.
+/// A follower stops delivering when its report stays uncommitted for this long, since another server may have taken
+/// over, nanoseconds.
 const SILENCE_NS: u64 = 2_000_000_000;
 
 /// A follower's report to the leader of its stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Report {
     told: Vec<ConsumerReport>,
-    /// Messages its consumers have finished: ranges of sequences, both ends included.
+    /// Messages that the follower's consumers have released, as inclusive sequence ranges.
     let_go: Vec<(u64, u64)>,
     /// Inactive consumers to be deleted.
     abandoned: Vec<u32>,
@@ -70,7 +80,7 @@ impl Report {
     }
 }
 
-/// A report that is not in the log yet.
+/// A report that was sent and is not committed yet.
 #[derive(Debug)]
 struct OpenReport {
     report: Report,
@@ -80,10 +90,10 @@ struct OpenReport {
     again_at: u64,
 }
 
-/// Consumers that a replica serves while it follows.
+/// Consumers that this server serves as a follower.
 #[derive(Debug, Default)]
 pub(super) struct Served {
-    /// This server's number.
+    /// This server's id.
     pub(super) me: u64,
     /// Epochs of the consumers that this server serves.
     epochs: BTreeMap<u32, u64>,
@@ -96,7 +106,7 @@ pub(super) struct Served {
 }
 
 impl Served {
-    /// Forgets all but the server's number.
+    /// Resets everything except the server id.
     pub(super) fn clear(&mut self) {
         *self = Self {
             me: self.me,
@@ -108,7 +118,7 @@ impl Served {
         self.epochs.contains_key(&id)
     }
 
-    /// Notes messages that consumers served here have finished, from `first` to `last`.
+    /// Queues the released messages `first..=last` for the next report.
     pub(super) fn let_go(&mut self, first: u64, last: u64) {
         match self.let_go.last_mut() {
             Some((_, end)) if end.checked_add(1) == Some(first) => *end = last,
@@ -116,7 +126,7 @@ impl Served {
         }
     }
 
-    /// Notes an ack for consumer `id`, and the client that wants it confirmed.
+    /// Includes consumer `id` in the next report, and queues the reply to its ack.
     pub(super) fn acked(&mut self, id: u32, reply: Option<&[u8]>) {
         self.touched.insert(id);
         self.answers.extend(reply.map(|reply| (id, reply.to_vec())));
@@ -132,14 +142,14 @@ impl Served {
     }
 }
 
-/// Random number of the first report, so that reports from before a restart do not match the next one.
+/// Picks a random number for the first report, so that reports from before a restart do not match the expected number.
 fn first_number(told: u64, fx: &mut dyn Effects) -> u64 {
     let n = fx.random() >> 1;
     n + u64::from(n == told)
 }
 
 impl StreamGroup {
-    /// Sets this server's number. To be called once the stream is a replica.
+    /// Sets this server's id. Call after the stream has become a replica.
     pub fn set_server(&mut self, me: u64) {
         if let Some(replica) = &mut self.replica {
             replica.served.me = me;
@@ -147,7 +157,8 @@ impl StreamGroup {
         self.consumers.set_server(me);
     }
 
-    /// Ends pull requests at consumers this follower serves. It serves them again when its next report is logged.
+    /// Stops serving consumers as a follower, and ends their pull requests. Serving resumes when the next report is
+    /// committed.
     pub fn forsake(&mut self, fx: &mut dyn Effects) {
         self.pause_groups(fx);
         let Some(replica) = self.replica.as_mut().filter(|r| !r.leads) else {
@@ -160,7 +171,8 @@ impl StreamGroup {
         }
     }
 
-    /// Hands a consumer to `server`, which must have a replica; 0 stands for the stream's leader.
+    /// Hands a consumer over to `server`, which must have a replica; 0 stands for the stream's leader. Does nothing on
+    /// a follower.
     pub fn hand_over(&mut self, id: u32, server: u64, now: Now, fx: &mut dyn Effects) {
         if let Some(replica) = self.replica.as_ref().filter(|r| r.leads) {
             let server = if server == replica.served.me { 0 } else { server };
@@ -175,7 +187,7 @@ impl StreamGroup {
         replica.is_some_and(|r| !r.served.epochs.is_empty())
     }
 
-    /// Whether all that this server has decided is committed to the stream's log, so that a successor repeats nothing.
+    /// Whether all of this server's changes are committed to the stream's log, so that a successor repeats no delivery.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         let is_reported = |served: &Served| served.sent.is_none() && !served.is_urgent();
@@ -186,7 +198,7 @@ impl StreamGroup {
             && self.replica.as_ref().is_none_or(|r| is_reported(&r.served))
     }
 
-    /// The next report for the stream's leader.
+    /// Returns the report to send to the stream's leader, if a new one or a resend is due.
     pub fn take_report(&mut self, now: Now, fx: &mut dyn Effects) -> Option<Vec<u8>> {
         self.divert_changes();
         let replica = self.replica.as_mut().filter(|r| !r.leads)?;
@@ -249,7 +261,7 @@ impl StreamGroup {
         Some(bytes)
     }
 
-    /// Takes the report of follower `from`. Called at the stream's leader.
+    /// Handles a report from follower `from`. Call on the stream's leader.
     pub fn on_report(&mut self, from: u64, mut report: &[u8], now: Now) {
         if self.replica.is_none() || self.is_following() {
             return;
@@ -275,7 +287,7 @@ impl StreamGroup {
         self.commands.extend(gone);
     }
 
-    /// Whether a follower may deliver: its last report is logged, or recent.
+    /// Whether a follower may deliver: its last report is committed, or has not timed out.
     pub(super) fn is_heard(&self, now: Now) -> bool {
         let sent = self.replica.as_ref().and_then(|r| r.served.sent.as_ref());
         sent.is_none_or(|sent| sent.since.saturating_add(SILENCE_NS) > now.mono_ns)
@@ -304,8 +316,8 @@ impl StreamGroup {
         report.into_iter().chain(self.consumers.next_deadline_ns()).min()
     }
 
-    /// Follows committed changes of consumers that this follower serves or served. Clients of consumers that moved away
-    /// get the status `line`.
+    /// Reconciles this follower's consumers with the committed state: stops those it no longer owns, and completes a
+    /// committed report. Pull requests of stopped consumers end with the status `line`.
     pub(super) fn settle_served(&mut self, line: &str, now: Now, fx: &mut dyn Effects) {
         let Some(replica) = &mut self.replica else { return };
         let (served, applied) = (&mut replica.served, &replica.consumers);
@@ -377,7 +389,7 @@ impl StreamGroup {
         }
     }
 
-    /// Follows hand-overs of the consumers `moved`. Called at the stream's leader.
+    /// Applies the committed handovers of the consumers in `moved`. Runs on the stream's leader.
     pub(super) fn follow_leads(&mut self, moved: Vec<u32>, now: Now) {
         let Some(replica) = &self.replica else { return };
         for id in moved {
@@ -388,18 +400,19 @@ impl StreamGroup {
         }
     }
 
-    /// Whether no consumer here needs to know which messages leave.
+    /// Whether there are no live consumers to notify of stored and removed messages: during replay, or on a follower
+    /// that serves none.
     pub(super) fn is_deaf(&self) -> bool {
         self.restoring && (self.replica.is_none() || self.consumers.is_empty())
     }
 
-    /// Whether retention removes finished messages.
+    /// Whether retention removes acknowledged messages.
     pub(super) fn removes_finished(&self) -> bool {
         self.stream.config.retention != Retention::Limits
     }
 }
 
-/// No consumers yet, on server `me`.
+/// Creates an empty consumer set for server `me`.
 pub(super) fn none(names: crate::consumer::Names, me: u64) -> Consumers {
     let mut consumers = Consumers::new(names);
     consumers.set_server(me);

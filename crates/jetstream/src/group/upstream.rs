@@ -1,4 +1,5 @@
-//! Mirrors and sources: asks origins for messages and stores them, and answers streams that copy from this one.
+//! Both sides of sourcing: stores pages copied from the origins of a mirror or source, and reads pages for streams that
+//! copy from this one. The protocol is described in [`crate::source`].
 
 use std::ops::ControlFlow;
 
@@ -14,11 +15,11 @@ use crate::consumer::starting_point;
 use crate::source::{Ask, Next, Page, Start, Upstream, consumer_start};
 use crate::stream::Sourced;
 
-/// Messages of a page.
+/// Maximum number of messages in a page.
 const PAGE_MESSAGES_MAX: usize = 256;
-/// Bytes of a page, unless a single message is larger.
+/// Size at which a page is closed, bytes.
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
-/// Delay before the next attempt when the stream has no room, nanoseconds.
+/// Retry delay while the open batch is full or the stream is sealed, nanoseconds.
 const BUSY_NS: u64 = 5_000_000;
 
 impl StreamGroup {
@@ -27,7 +28,7 @@ impl StreamGroup {
         self.stream.upstreams.iter().map(|u| u.key.as_str())
     }
 
-    /// Next step for the origin `key`.
+    /// Returns the next step for copying from the origin `key`.
     #[must_use]
     pub fn ask_upstream(&self, key: &str, now: Now) -> Next {
         let Some(upstream) = self.stream.upstreams.iter().find(|u| u.key == key) else {
@@ -39,7 +40,7 @@ impl StreamGroup {
         upstream.ask(now)
     }
 
-    /// Notes that the origin `key` does not exist.
+    /// Records that the origin `key` does not exist.
     pub fn upstream_missing(&mut self, key: &str, now: Now) {
         if let Some(upstream) = self.stream.upstreams.iter_mut().find(|u| u.key == key) {
             upstream.on_missing(now);
@@ -71,7 +72,7 @@ impl StreamGroup {
         let Some(n) = self.stream.upstreams.iter().position(|u| u.key == key) else {
             return;
         };
-        // Removed meanwhile, so that both can be borrowed.
+        // Take the upstream out temporarily, so that it and `self` can both be borrowed.
         let mut upstream = self.stream.upstreams.swap_remove(n);
         if upstream.on_page(now, page) {
             if upstream.is_mirror {
@@ -133,7 +134,7 @@ impl StreamGroup {
         }
     }
 
-    /// Skips sequences up to `last`, behind the open batch.
+    /// Proposes to skip the sequences up to `last`, after the open batch.
     pub(super) fn give_up(&mut self, last: Seq, ts_ns: i64) {
         let command = Command::Skip { last: last.0, ts_ns };
         self.propose_in_order(&command, None);
@@ -151,7 +152,7 @@ impl StreamGroup {
             .push_back((EntryBody::Command(command.encode()), waits));
     }
 
-    /// Closes the batch: the next message goes to an entry of its own.
+    /// Closes the open batch, so that the next message starts a new entry.
     pub(super) fn close_batch(&mut self) {
         if !self.batch.is_empty() {
             let body = EntryBody::Messages(self.batch.finish());
@@ -159,8 +160,8 @@ impl StreamGroup {
         }
     }
 
-    /// Identifies the stream; one created again under the same name differs. It is nats-server's hash, so that sources
-    /// recognize their origin after an import or export.
+    /// The stream's identity, which differs for a recreated stream of the same name. Uses nats-server's hash, so that
+    /// sources recognize their origin after an import or export.
     #[must_use]
     pub fn identity(&self) -> String {
         name_hash(&self.stream.created.to_string(), 8)
@@ -178,15 +179,15 @@ impl StreamGroup {
         if known == former { former } else { own }
     }
 
-    /// Last sequence taken from the origin `key`, and the last durable one; `None` if it is no longer an origin, or if
-    /// another replica leads.
+    /// Returns the last sequence copied from the origin `key`, and the last whose copy is durable. `None` if `key` is
+    /// no longer an origin, or on a follower.
     #[must_use]
     pub fn followed(&self, key: &str) -> Option<(u64, u64)> {
         if self.is_following() {
             return None;
         }
         let upstream = self.stream.upstreams.iter().find(|u| u.key == key)?;
-        // Skipped messages are not stored: when nothing is in flight, everything taken is durable.
+        // Skipped messages leave no position in the store, but with nothing in flight all copies are durable.
         let safe = if self.is_settled() {
             upstream.at.seq
         } else {
@@ -195,8 +196,8 @@ impl StreamGroup {
         Some((upstream.at.seq, safe))
     }
 
-    /// Acknowledges the messages up to `seq` for the consumer `id` of a mirror or source that has stored them. To be
-    /// called before the consumer is reset, which forgets them.
+    /// Acknowledges the messages up to `seq` for the consumer `id` of a mirror or source that has stored them. Call
+    /// before resetting the consumer, which forgets its pending messages.
     #[doc(hidden)]
     pub fn confirm_copied(&mut self, id: u32, seq: u64, now: Now) {
         for (first, last) in self
@@ -207,7 +208,7 @@ impl StreamGroup {
         }
     }
 
-    /// Notes an error of the origin `key`, which is tried again later.
+    /// Records an error from the origin `key`; copying is retried later.
     pub fn upstream_failed(&mut self, key: &str, error: ApiError, now: Now) {
         if let Some(upstream) = self.stream.upstreams.iter_mut().find(|u| u.key == key) {
             upstream.fail(now, error);

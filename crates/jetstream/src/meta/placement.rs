@@ -1,5 +1,5 @@
-//! Chooses the servers of a cluster for a stream (jetstream_cluster.go `selectPeerGroup`): suitable ones, the least loaded
-//! first. Decides only; facts about the servers are arguments.
+//! Selects the servers for a stream (jetstream_cluster.go `selectPeerGroup`): suitable ones, least loaded first. A pure
+//! function of its arguments.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -9,45 +9,45 @@ use natterjack_jsapi::{ApiError, errors};
 
 use super::registry::Load;
 
-/// Tag of servers on which nothing is placed.
+/// Tag that excludes a server from placement.
 const EXCLUDED: &str = "!jetstream";
 
 /// A server that may hold streams.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Candidate {
-    /// Its number.
+    /// Server id.
     pub id: u64,
     /// The cluster it belongs to.
     pub cluster: String,
-    /// Its tags.
+    /// Server tags.
     pub tags: Vec<String>,
-    /// Whether it was heard of late.
+    /// Whether the server was seen recently.
     pub is_online: bool,
-    /// Whether JetStream is on there.
+    /// Whether the server has JetStream enabled.
     pub has_jetstream: bool,
-    /// Whether the client that creates the stream is connected to it. Among equals it goes first: that client often publishes
+    /// Whether the client that creates the stream is connected to this server. Breaks ties: that client often publishes
     /// too, and saves two hops.
     pub has_requester: bool,
-    /// Free bytes beside the reservations of streams with `max_bytes`; `None` when the server was not asked.
+    /// Free bytes after the reservations of streams with `max_bytes`; `None` if the server was not queried.
     pub free: Option<u64>,
-    /// Its load.
+    /// Streams already assigned to the server.
     pub load: Load,
 }
 
 /// Requirements of a stream for the servers it is placed on.
 #[derive(Debug, Clone, Copy)]
 pub struct Wanted<'a> {
-    /// Its configuration.
+    /// The stream's configuration.
     pub config: &'a StreamConfig,
     /// The requester's cluster, if the configuration names none.
     pub cluster: &'a str,
-    /// Servers whose tags begin with this must differ in them; empty for none.
+    /// Tag prefix in which the selected servers must differ; empty for none.
     pub unique_tag: &'a str,
-    /// Most raft groups on one server, the meta group among them, before it gets another stream; 0 is unlimited.
+    /// A server with this many raft groups, including the meta group, gets no more streams; 0 is unlimited.
     pub replicated_max: usize,
 }
 
-/// Why a server is passed over, in the order in which nats-server says it.
+/// Why a server is excluded, in the order of nats-server's error text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Exclusion {
     Offline,
@@ -71,7 +71,7 @@ impl Exclusion {
     }
 }
 
-/// Why servers were passed over.
+/// Why servers were excluded from a placement.
 #[derive(Debug, Default)]
 pub struct Reasons {
     excuses: BTreeSet<Exclusion>,
@@ -80,7 +80,7 @@ pub struct Reasons {
 }
 
 impl Reasons {
-    /// Whether a suitable server was passed over only because it is offline.
+    /// Whether a suitable server was excluded only because it is offline.
     #[must_use]
     pub fn has_offline(&self) -> bool {
         self.excuses.contains(&Exclusion::Offline)
@@ -94,7 +94,7 @@ impl Reasons {
         self.unwanted.extend(other.unwanted);
     }
 
-    /// Error 10005, in nats-server's words.
+    /// Builds error 10005 with nats-server's text.
     #[must_use]
     pub fn error(&self) -> ApiError {
         let mut text = "no suitable peers for placement".to_owned();
@@ -112,7 +112,7 @@ impl Reasons {
     }
 }
 
-/// Whether two tags are the same: nats-server compares them in lower case.
+/// Whether `tags` contains `tag`, ignoring case like nats-server.
 fn has(tags: &[String], tag: &str) -> bool {
     tags.iter().any(|own| own.eq_ignore_ascii_case(tag))
 }
@@ -157,16 +157,16 @@ fn suits(server: &Candidate, wanted: &Wanted<'_>, placement: &Placement, reasons
     false
 }
 
-/// Which tag of a server must be its own among the stream's.
+/// Returns the server's tag that starts with `prefix`.
 fn unique<'a>(server: &'a Candidate, prefix: &str) -> Option<&'a str> {
     let of_kind = |tag: &&String| tag.to_lowercase().starts_with(&prefix.to_lowercase());
     server.tags.iter().find(of_kind).map(String::as_str)
 }
 
-/// Chooses servers for a stream; the first is the intended leader. Servers in `keep` hold it already and stay.
+/// Selects servers for a stream; the first is the preferred leader. Servers in `keep` already have a replica and stay.
 ///
 /// # Errors
-/// The obstacles, when too few servers are suitable.
+/// The reasons for exclusion, if too few servers are suitable.
 pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result<Vec<u64>, Reasons> {
     let copies = usize::try_from(wanted.config.num_replicas.max(1)).unwrap_or(usize::MAX);
     let placement = wanted.config.placement.clone().unwrap_or_default();
@@ -202,7 +202,7 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
         if chosen.len() >= copies {
             break;
         }
-        // A server that is away may be chosen where the stream can be served without it.
+        // An offline server is acceptable once the online ones form a quorum.
         let online = chosen.iter().filter(|server| server.is_online).count();
         if !server.is_online && online <= copies / 2 {
             reasons.excuses.insert(Exclusion::Offline);
@@ -221,7 +221,7 @@ pub fn place(wanted: &Wanted<'_>, keep: &[u64], servers: &[Candidate]) -> Result
     if chosen.len() < copies {
         return Err(reasons);
     }
-    // Leaders are spread like replicas; a present leader goes on leading.
+    // Spread leaders like replicas, but prefer a server that already has the stream.
     chosen.sort_by_key(|server| {
         let is_new = !keep.contains(&server.id);
         (

@@ -1,5 +1,5 @@
-//! The streams of a cluster and their servers: the state machine that all members of the meta group run. Its state depends
-//! on the entries alone, so it is the same on every member.
+//! The meta state: the stream assignments of a cluster. This is the state machine of the meta group; it depends only on
+//! the log, so it is the same on every member.
 
 mod durables;
 mod entry;
@@ -17,41 +17,41 @@ use super::{Meta, TemplateOf, put_template, take_template, take_text};
 use crate::consumer::{put, put_bytes, take, take_bytes};
 pub use entry::{Applied, Entry};
 
-/// Version of the form, far from those of a single server's list.
+/// Format version, well above those of the local catalog.
 const VERSION: u8 = 64;
-/// Where a server keeps the log of a cluster's list; that of a single server is kept beside it.
+/// Local group id of the meta group's log, which is stored next to the local catalog's.
 pub const CLUSTER_GROUP: GroupId = GroupId(0);
-/// Streams that are gone and still known as such.
+/// Maximum number of deleted streams that are remembered.
 const GONE_MAX: usize = 10_000;
-/// Characters that tell the groups of one stream from each other.
+/// Length of the hash in a raft group name.
 const NAME_CHARS: usize = 8;
 
-/// A stream of the cluster, and where it is.
+/// A stream assignment: a clustered stream and its servers.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Assigned {
-    /// Number of its group: the place in the meta group's log of the entry that made it. Never used twice.
+    /// Group id: the index of the meta log entry that created the stream. Never reused.
     pub group: u64,
     /// Account it belongs to.
     pub account: String,
-    /// When it was made.
+    /// Creation time.
     pub created: GoTime,
-    /// Its configuration.
+    /// Current configuration.
     pub config: StreamConfig,
-    /// The place of the entry that gave it this configuration.
+    /// Index of the entry that set this configuration.
     pub version: u64,
-    /// The template that made it; empty for none.
+    /// The template that created the stream; empty for none.
     pub template: String,
-    /// The servers that hold it.
+    /// The servers that have a replica.
     pub members: BTreeSet<u64>,
-    /// The server that is to lead it where nothing is in the way; 0 for any.
+    /// The preferred leader; 0 for any.
     pub preferred: u64,
-    /// The place of the entry that chose these servers.
+    /// Index of the entry that selected these servers.
     pub placed: u64,
 }
 
 impl Assigned {
-    /// A stream that is to be made.
+    /// Creates the assignment for a new stream. The first of `members` is the preferred leader.
     #[must_use]
     pub fn new(account: &str, created: GoTime, config: StreamConfig, members: &[u64]) -> Self {
         Self {
@@ -67,13 +67,13 @@ impl Assigned {
         }
     }
 
-    /// Whether `server` makes the stream's group: one of the servers that it was made on does.
+    /// Whether `server` bootstraps the stream's raft group: it is the preferred leader of the original placement.
     #[must_use]
     pub const fn is_made_by(&self, server: u64) -> bool {
         self.placed == self.group && self.preferred == server
     }
 
-    /// Makes the entry that places it on `members`, the first of which is to lead.
+    /// Builds the entry that places the stream on `members`, the first of which is the preferred leader.
     #[must_use]
     pub fn placed_on(&self, members: &[u64]) -> Entry {
         Entry::Place {
@@ -83,7 +83,7 @@ impl Assigned {
         }
     }
 
-    /// The name of its group as nats-server would say it: how many copies, in files or in memory, and which.
+    /// The raft group's name in nats-server's format: replica count, storage type and a hash.
     #[must_use]
     pub fn raft_group(&self) -> String {
         let storage = match self.config.storage {
@@ -142,15 +142,15 @@ fn take_members(bytes: &mut &[u8]) -> Option<(BTreeSet<u64>, u64)> {
     Some((members, take(bytes)?))
 }
 
-/// Servers and copies of a stream before it was given others.
+/// The placement of a stream before its last move.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Origin {
-    /// The configuration then, of which placement and copies count.
+    /// The configuration at that time; only `placement` and `num_replicas` are set.
     pub config: StreamConfig,
-    /// The servers that held it.
+    /// The servers that had a replica.
     pub members: BTreeSet<u64>,
-    /// The server that was to lead it.
+    /// The preferred leader.
     pub preferred: u64,
 }
 
@@ -169,18 +169,18 @@ impl Origin {
     }
 }
 
-/// Streams of each server of a cluster, for choosing among them.
+/// The streams assigned to one server, for placement.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Streams.
+    /// Number of streams.
     pub streams: usize,
-    /// Streams of which others have copies.
+    /// Number of streams with more than one replica.
     pub replicated: usize,
-    /// Streams it is to lead.
+    /// Number of streams for which the server is the preferred leader.
     pub leads: usize,
 }
 
-/// All streams of a cluster.
+/// The meta state: all stream assignments and templates of a cluster.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Registry {
     streams: BTreeMap<u64, Arc<Assigned>>,
@@ -188,18 +188,19 @@ pub struct Registry {
     names: BTreeMap<(String, String), u64>,
     /// Templates by account and name.
     templates: BTreeMap<(String, String), TemplateOf>,
-    /// Groups of streams that are gone, with the times at which these were made, the oldest first: servers that were away remove
-    /// what they have of them.
+    /// Group id and creation time of deleted streams, oldest first, so that servers that were offline can remove their
+    /// replicas.
     gone: VecDeque<(u64, GoTime)>,
     /// Previous servers of moved streams, by group, so that a move can be cancelled.
     origins: BTreeMap<u64, Origin>,
-    /// Deleted consumers that their streams still have, by group and name, each with the entry that deleted it.
+    /// Tombstones of deleted consumers that their streams still have: the index of the deleting entry, by group and
+    /// name.
     doomed: BTreeMap<u64, BTreeMap<String, u64>>,
     durables: BTreeMap<u64, durables::Recorded>,
 }
 
 impl Registry {
-    /// Streams, in the order they were made.
+    /// Streams, in order of creation.
     pub fn streams(&self) -> impl Iterator<Item = &Arc<Assigned>> {
         self.streams.values()
     }
@@ -239,7 +240,7 @@ impl Registry {
         self.templates.get(&key).map(|of| &of.template)
     }
 
-    /// Whether the stream of `group`, created at `created`, was deleted. False for a stream that the list never had.
+    /// Whether the stream of `group`, created at `created`, was deleted. False for a stream that was never assigned.
     #[must_use]
     pub fn is_gone(&self, group: u64, created: GoTime) -> bool {
         self.gone.contains(&(group, created))
@@ -258,7 +259,8 @@ impl Registry {
         self.origins.get(&group)
     }
 
-    /// Deleted consumers that a group's stream may still have, each with the entry that deleted it; `None` without any.
+    /// Tombstones of the deleted consumers that a stream may still have, each with the index of its entry; `None` if
+    /// there are none.
     #[must_use]
     pub fn doomed(&self, group: u64) -> Option<&BTreeMap<String, u64>> {
         self.doomed.get(&group)
@@ -279,7 +281,7 @@ impl Registry {
         loads
     }
 
-    /// Applies the entry that stands at `index` of the log.
+    /// Applies the log entry at `index`.
     pub fn apply(&mut self, index: u64, entry: Entry) -> Applied {
         match entry {
             Entry::Create(assigned) => self.create(index, *assigned),
@@ -431,7 +433,7 @@ impl Registry {
         }
     }
 
-    /// Everything, for a checkpoint.
+    /// Encodes the state for a checkpoint.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
@@ -465,8 +467,8 @@ impl Registry {
         out
     }
 
-    /// Reads what [`Self::encode`] wrote, or the list of a single server. Whose that is it does not say: its streams come
-    /// without members.
+    /// Reads what [`Self::encode`] wrote, or the catalog of a standalone server. A catalog does not name its server, so
+    /// its streams have no members.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&version, mut rest) = bytes.split_first()?;
@@ -504,7 +506,7 @@ impl Registry {
         Some(registry)
     }
 
-    /// Takes over the streams of a single server, under the numbers that it gave.
+    /// Converts the catalog of a standalone server, keeping its group ids.
     fn of_single(meta: &Meta) -> Self {
         let mut registry = Self::default();
         for old in meta.streams() {

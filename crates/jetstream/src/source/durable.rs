@@ -1,5 +1,5 @@
-//! The consumer that a mirror or source uses at its origin: name, start, and whether it is durable, which is needed if
-//! the origin keeps messages only for consumers. Acks for durably copied messages let the origin remove them.
+//! The consumer that a mirror or source uses at its origin: its name, its start, and whether it is durable. An origin
+//! with interest or work queue retention needs a durable one, and removes messages when their copies are acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -12,19 +12,19 @@ use super::{Ask, Start, index_name};
 use crate::clock::Now;
 use crate::group::StreamGroup;
 
-/// Heartbeat interval of such a consumer, nanoseconds.
+/// Heartbeat interval of a sourcing consumer, nanoseconds.
 pub(super) const HEARTBEAT_NS: i64 = 1_000_000_000;
 /// `max_ack_pending` of durable consumers that the origin creates itself.
 const MAX_ACK_PENDING: i64 = 1_000;
 
-/// The copying stream.
+/// The stream that has the mirror or sources.
 #[derive(Debug, Clone, Copy)]
 pub struct Copier<'a> {
-    /// Its name.
+    /// Stream name.
     pub stream: &'a str,
-    /// Its account.
+    /// Account name.
     pub account: &'a str,
-    /// Its domain, empty for none.
+    /// JetStream domain, empty for none.
     pub domain: &'a str,
     /// All of its sources.
     pub sources: &'a [StreamSource],
@@ -87,9 +87,9 @@ pub(crate) fn consumer_start(ask: &Ask) -> ConsumerConfig {
 }
 
 impl StreamGroup {
-    /// Adapts the consumer `config` of a mirror or source to this stream. If messages stay regardless of consumers, it
-    /// becomes an ephemeral consumer whose name ends in `suffix`; otherwise a durable one with acks, or the existing
-    /// one with the new deliver subject. Returns the first wanted sequence for a durable consumer.
+    /// Adapts the consumer `config` of a mirror or source to this origin. With limits retention it stays ephemeral, and
+    /// `suffix` is appended to its name. Otherwise it becomes a durable consumer with acks, or the existing one with
+    /// the new deliver subject and filters. Returns the requested start sequence for a durable consumer.
     pub fn fit_copier(&mut self, config: &mut ConsumerConfig, suffix: &str) -> Option<u64> {
         if !config.direct || !config.sourcing {
             return None;
@@ -127,8 +127,8 @@ impl StreamGroup {
         Some(start)
     }
 
-    /// Resets the durable consumer `id` for a copying stream: to `start`, or after its ack floor if that is not
-    /// allowed.
+    /// Resets the durable consumer `id` of a mirror or source to `start`, or to just after its ack floor if `start` is
+    /// not allowed.
     pub fn lend(&mut self, id: u32, start: u64, now: Now) {
         let start = start.max(self.stream().store.state().first_seq.0);
         let next = self.check_reset(id, start).or_else(|_| self.check_reset(id, 0));
@@ -137,10 +137,10 @@ impl StreamGroup {
         }
     }
 
-    /// Checks that this is the stream with the identity `wanted`, if that is given.
+    /// Checks that this stream has the identity `wanted`, unless that is empty.
     ///
     /// # Errors
-    /// nats-server's, with which stream it is.
+    /// The error that nats-server returns, with the actual identity.
     pub fn check_identity(&self, wanted: &str) -> Result<(), ApiError> {
         let own = self.identity_for(wanted);
         if wanted.is_empty() || wanted == own {

@@ -1,5 +1,5 @@
-//! An origin that is reached by messages, wherever it is: builds requests, and parses answers and deliveries. Sends
-//! nothing.
+//! Sourcing through a consumer at the origin, in any account or domain: builds the API requests, and parses responses
+//! and deliveries. Does no I/O.
 
 use bytes::Bytes;
 use natterjack_jsapi::ack::{ACK_PREFIX, AckSubject};
@@ -23,11 +23,11 @@ const ACK_WAIT_NS: i64 = 22 * 3600 * 1_000_000_000;
 const OWN_API: &str = "$JS.API";
 /// Error text for an answer that has neither an error nor a consumer.
 const NO_CONSUMER: &str = "invalid consumer create response";
-/// Header with the last sequence of the origin whose copy is durable. nats-server ignores it.
+/// Header with the last origin sequence whose copy is durable. nats-server ignores it.
 #[doc(hidden)]
 pub const COPIED: &str = "Natterjack-Copied";
 
-/// The features that a request needs of the origin's server.
+/// The API level that a request requires of the origin's server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Level {
     /// None: the consumer is ephemeral, and has no acks.
@@ -38,14 +38,14 @@ enum Level {
     Identity,
 }
 
-/// A request to be sent.
+/// An API request for the driver to send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// Its subject.
+    /// Subject.
     pub subject: String,
-    /// Its headers, may be empty.
+    /// Header block, may be empty.
     pub headers: Vec<u8>,
-    /// Its body, may be empty.
+    /// Body, may be empty.
     pub body: Vec<u8>,
 }
 
@@ -54,7 +54,7 @@ pub struct Request {
 pub enum Arrived {
     /// A message of the origin.
     Message {
-        /// The message as it is stored there.
+        /// The message as the origin stores it.
         message: Message,
         /// Consumer sequence.
         consumer_seq: u64,
@@ -69,23 +69,23 @@ pub enum Arrived {
     Lost,
 }
 
-/// One consumer at an origin, from its request to its end.
+/// The client state of one consumer at an origin.
 #[derive(Debug, Clone)]
 pub struct RemoteSource {
     request: Request,
     level: Level,
-    /// The requested consumer; `None` if it was configured.
+    /// The requested consumer; `None` if it is preconfigured.
     config: Option<Box<ConsumerConfig>>,
     deliver_subject: String,
     source: StreamSource,
     is_mirror: bool,
-    /// Name of the consumer; `None` if it was configured.
+    /// Name of the consumer; `None` if it is preconfigured.
     name: Option<String>,
     /// Identity of the origin.
     identity: String,
     /// Whether the origin waits for acks.
     acks: bool,
-    /// The sequence before the consumer's start, until it is taken.
+    /// The sequence before the consumer's start, until `take_behind` returns it.
     behind: Option<Seq>,
     /// Consumer sequence of the last delivery; `None` before the first of a consumer that may have delivered before.
     last: Option<u64>,
@@ -114,7 +114,7 @@ fn heading(level: Level, identity: &str) -> Vec<u8> {
     lines.into_bytes()
 }
 
-/// Request that deletes the consumer of a source; `None` for a configured one.
+/// Builds the request that deletes the consumer of a source; `None` for a preconfigured one.
 #[must_use]
 pub fn removal(source: &StreamSource, is_mirror: bool, copier: Copier<'_>) -> Option<Request> {
     if source.consumer.is_some() {
@@ -130,7 +130,7 @@ pub fn removal(source: &StreamSource, is_mirror: bool, copier: Copier<'_>) -> Op
 }
 
 impl RemoteSource {
-    /// Begins to copy from an origin by messages.
+    /// Prepares the request that creates the consumer, or resets a preconfigured one.
     #[must_use]
     pub fn new(ask: &Ask, copier: Copier<'_>, random: &mut dyn FnMut() -> u64) -> Self {
         let (source, is_mirror) = (&ask.source, ask.is_mirror);
@@ -215,7 +215,7 @@ impl RemoteSource {
         &self.identity
     }
 
-    /// Whether the consumer is an existing one, which is reset.
+    /// Whether the source's configuration names an existing consumer, which is reset rather than created.
     #[must_use]
     pub const fn is_given(&self) -> bool {
         self.name.is_none()
@@ -234,7 +234,8 @@ impl RemoteSource {
         self.acks
     }
 
-    /// Rewrites the request for an older server, if that is why `answer` refuses it. Returns whether to send it again.
+    /// Downgrades the request if `answer` shows that the origin's server is too old for it. Returns whether to send it
+    /// again.
     #[doc(hidden)]
     pub fn fall_back(&mut self, answer: &[u8], random: &mut dyn FnMut() -> u64) -> bool {
         let refusal = json::from_slice::<Refusal>(answer).ok();
@@ -251,7 +252,7 @@ impl RemoteSource {
             (Level::Sourcing, Some(config)) => {
                 self.level = Level::Any;
                 config.sourcing = false;
-                // Such a server would refuse the name while the previous consumer exists.
+                // An older server would reject the name while the previous consumer exists.
                 config.name.push('_');
                 random_name(8, random, &mut config.name);
                 self.request = creation(&self.source, config);
@@ -262,11 +263,11 @@ impl RemoteSource {
         true
     }
 
-    /// Takes the origin's answer to the request.
+    /// Handles the origin's response to the request.
     ///
     /// # Errors
-    /// Why it delivers nothing. When it is another stream than the one that was copied before, [`Self::identity`] says
-    /// so, and it is to be read from its beginning.
+    /// Why the consumer could not be set up. If the origin was recreated, [`Self::identity`] returns its new identity,
+    /// and copying must restart from its beginning.
     pub fn on_answer(&mut self, block: &[u8], body: &[u8]) -> Result<(), ApiError> {
         let invalid = if self.is_mirror {
             errors::mirror_consumer_setup_failed(NO_CONSUMER)
@@ -363,7 +364,7 @@ fn deliver_subject(external: Option<&External>, is_mirror: bool, random: &mut dy
     subject
 }
 
-/// Configuration of a consumer without acks; an origin that needs them adapts it.
+/// Builds the configuration of a consumer without acks. An origin that needs acks adapts it.
 fn wanted(ask: &Ask, copier: Copier<'_>, deliver_subject: &str) -> ConsumerConfig {
     let mut config = super::durable::consumer_start(ask);
     config.name = copier.consumer_name(&ask.source, ask.is_mirror);

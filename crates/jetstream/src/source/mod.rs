@@ -1,4 +1,19 @@
-//! Mirrors and sources: their names, and the requests to their origins. Sends nothing.
+//! Sourcing: how mirrors and sources copy from their origins. Does no I/O; the driver carries requests and messages.
+//!
+//! Only the leader of the copying stream copies. Messages arrive as a [`Page`], either read directly from a local
+//! origin for a [`PageRequest`], or delivered by a push consumer at the origin ([`RemoteSource`]). They are proposed
+//! like published messages. A mirror keeps the origin's sequences and skips its gaps. A source assigns new sequences
+//! and records the origin's in the `Nats-Stream-Source` header.
+//!
+//! The position in an origin is thus committed together with the copy: it is the last sequence of a mirror, or the last
+//! header of a source, which checkpoints preserve. After a crash, a rollback or a leader change, copying resumes from
+//! that position. A message that the stream cannot store blocks later ones and is retried.
+//!
+//! An origin with interest or work queue retention needs a durable consumer. Flow control replies acknowledge only
+//! messages whose copies are durable, so the origin does not remove a message too early.
+//!
+//! A source also records its origin's identity. If the origin is deleted and recreated, the source starts again from
+//! its beginning.
 
 mod durable;
 mod external;
@@ -55,7 +70,8 @@ fn or_all(subject: &str) -> &str {
     if subject.is_empty() { ">" } else { subject }
 }
 
-/// The first part of the index name: the origin, a hash of the API it is reached by, and of its durable consumer.
+/// The first part of the index name: the origin's name, plus hashes of its external API prefix and preconfigured
+/// consumer, if any.
 #[must_use]
 pub fn consumer_name(source: &StreamSource) -> String {
     let mut name = source.name.clone();

@@ -1,5 +1,4 @@
-//! State of one origin of a mirror or source: its next request, and its progress. Sends nothing: the caller carries
-//! requests and pages.
+//! Progress in one origin of a mirror or source, and the next request to it. The driver carries requests and pages.
 
 use natterjack_jsapi::stream::{ApiErrorJson, SourceInfo, StreamSource};
 use natterjack_jsapi::{ApiError, Nanos, errors};
@@ -36,18 +35,18 @@ impl Start {
     }
 }
 
-/// A request for messages of an origin.
+/// A request for a page of messages from an origin.
 #[derive(Debug, Clone)]
 pub struct Ask {
     /// The origin as the configuration names it.
     pub source: StreamSource,
-    /// Whether a mirror asks.
+    /// Whether the requester is a mirror.
     pub is_mirror: bool,
-    /// Start.
+    /// Where to start reading.
     pub start: Start,
-    /// Which messages.
+    /// Subject filters.
     pub filters: FilterSet,
-    /// Whether it continues after messages that were taken before.
+    /// Whether the request continues after messages that were already copied.
     pub resumes: bool,
     /// Whether this is the first request, or the first after an error.
     pub begins: bool,
@@ -60,16 +59,16 @@ pub struct Ask {
 pub enum Next {
     /// Send this request.
     Read(Box<Ask>),
-    /// Wait for so many nanoseconds.
+    /// Wait this many nanoseconds.
     Wait(u64),
-    /// It is no longer an origin.
+    /// The origin was removed from the configuration.
     Gone,
 }
 
 /// A page of messages from an origin.
 #[derive(Debug, Clone, Default)]
 pub struct Page {
-    /// Start of the request that it answers. An outdated page has another one.
+    /// Start of the request that this page answers, to detect stale pages.
     pub start: Option<Start>,
     /// Identity of the origin, which changes when it is created again.
     pub identity: String,
@@ -84,7 +83,7 @@ pub struct Page {
 /// Progress in an origin.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Position {
-    /// Last sequence taken.
+    /// Last origin sequence that was copied or skipped.
     pub seq: u64,
     /// Identity of the origin.
     pub identity: String,
@@ -101,9 +100,9 @@ pub(crate) struct Upstream {
     pub(crate) at: Position,
     /// Sequence before the start of reading. Later messages are wanted, whatever their time stamp.
     began: Option<Seq>,
-    /// Last sequence that was stored; unwanted messages are not.
+    /// Last origin sequence that was stored; messages without interest are not.
     kept: u64,
-    /// Durable sequence after which it resumed.
+    /// Durable origin sequence after which copying resumed.
     pub(crate) resumed: u64,
     lag: u64,
     heard_ns: Option<u64>,
@@ -153,7 +152,7 @@ impl Upstream {
         }
     }
 
-    /// The next step.
+    /// Returns the next request, or how long to wait before a retry.
     pub(crate) fn ask(&self, now: Now) -> Next {
         if self.retry_at > now.mono_ns {
             return Next::Wait(self.retry_at - now.mono_ns);
@@ -176,12 +175,12 @@ impl Upstream {
         }
     }
 
-    /// Notes that the origin does not exist.
+    /// Records that the origin does not exist.
     pub(crate) fn on_missing(&mut self, now: Now) {
         self.fail(now, errors::STREAM_NOT_FOUND);
     }
 
-    /// Notes an error; the request is repeated later.
+    /// Records an error, and schedules a retry with linear backoff.
     pub(crate) fn fail(&mut self, now: Now, error: ApiError) {
         self.error = Some(error);
         self.began = None;
@@ -190,7 +189,8 @@ impl Upstream {
         self.retry_at = now.mono_ns.saturating_add(wait);
     }
 
-    /// Takes a page. Returns whether its messages follow those taken before; if not, reading restarts.
+    /// Handles the metadata of a page. Returns `false` if its messages must be dropped: the page is stale, or the
+    /// origin was recreated and is read again from its start.
     pub(crate) fn on_page(&mut self, now: Now, page: &Page) -> bool {
         if page.start.is_some_and(|start| start != self.start()) {
             return false;
@@ -213,14 +213,14 @@ impl Upstream {
         follows
     }
 
-    /// Continues after `at`, which was reached before.
+    /// Resumes after the durable position `at`.
     pub(crate) fn resume(&mut self, at: Position) {
         self.kept = at.seq;
         self.resumed = at.seq;
         self.at = at;
     }
 
-    /// Notes that message `seq` of the origin was taken; `is_kept` says whether it was stored.
+    /// Advances past message `seq` of the origin. `is_stored` is whether it was stored.
     pub(crate) fn took(&mut self, seq: u64, is_kept: bool) {
         self.at.seq = seq;
         if is_kept {
@@ -332,7 +332,7 @@ mod tests {
         assert_eq!(header, "O 4 o.1 > o.1 one");
         let read = parse_source_header(header.as_bytes()).unwrap();
         assert_eq!(read, (upstream.key.clone(), upstream.at.clone()));
-        // The origin was made again: it is read from its beginning.
+        // The origin was recreated, so it is read from its beginning.
         let page = Page {
             identity: "two".into(),
             ..Page::default()

@@ -43,10 +43,10 @@ struct Progress {
 }
 
 impl Stream {
-    /// Stores the messages of a batch, all or none. Returns the last sequence.
+    /// Appends the messages of a batch to `batch`, all or none. Returns the last sequence.
     ///
     /// # Errors
-    /// The first refusal of any of them.
+    /// The error of the first rejected message.
     pub(crate) fn commit_batch(
         &mut self,
         now: Now,

@@ -1,4 +1,4 @@
-//! Checks whether a published message may be stored, in the order of a single nats-server.
+//! Checks whether a published message may be stored, in the order of a standalone nats-server.
 
 use natterjack_jsapi::stream::Discard;
 use natterjack_jsapi::{ApiError, errors, headers};
@@ -79,7 +79,7 @@ impl Stream {
         Ok(asked)
     }
 
-    /// Checks for a duplicate, and records the message id in `asked`.
+    /// Checks for a duplicate, and records the message id in `parsed`.
     fn check_seen<'a>(&mut self, now: Now, block: &'a [u8], asked: &mut Asked<'a>) -> Result<(), Verdict> {
         let Some(id) = value(block, headers::MSG_ID) else {
             return Ok(());
@@ -206,7 +206,7 @@ impl Stream {
         self.check_discard_new(message, asked, &self.overlay)
     }
 
-    /// The same with other messages in flight.
+    /// Checks the `discard: new` limits against the store plus the messages in flight in `overlay`.
     pub(super) fn check_discard_new(
         &self,
         message: &Incoming<'_>,
@@ -286,17 +286,17 @@ impl Stream {
 
 /// Expected last sequence of a subject.
 pub(super) struct Expected<'a> {
-    /// `None` if it is no number, which never matches.
+    /// `None` if the header is not a number, which never matches.
     seq: Option<u64>,
     /// The subject or filter.
     pub(super) subject: &'a [u8],
 }
 
 impl Expected<'_> {
-    /// Compares `last` with the expectation.
+    /// Compares `last` with the expected sequence.
     ///
     /// # Errors
-    /// It is not.
+    /// If they differ.
     pub(super) fn check(&self, last: Seq) -> Result<(), ApiError> {
         if self.seq == Some(last.0) {
             Ok(())
@@ -306,7 +306,7 @@ impl Expected<'_> {
     }
 }
 
-/// Filter for several subjects at once; `None` for a single one and an invalid one.
+/// Parses `subject` as a filter; `None` if it is literal or invalid.
 pub(super) fn with_wildcards(subject: &[u8]) -> Option<Filter> {
     Filter::parse(subject).ok().filter(|_| !is_valid_literal(subject))
 }

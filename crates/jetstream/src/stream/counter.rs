@@ -36,11 +36,11 @@ impl GoFields for Wire {
     }
 }
 
-/// A whole number of any length.
+/// An arbitrary-precision integer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Decimal {
     negative: bool,
-    /// Digits as numbers, the least first, none of them a leading zero: zero has none.
+    /// Decimal digits, least significant first, without leading zeros. Empty for zero.
     digits: Vec<u8>,
 }
 
@@ -76,7 +76,6 @@ impl Decimal {
             .then_with(|| self.digits.iter().rev().cmp(other.digits.iter().rev()))
     }
 
-    /// The sum.
     pub(crate) fn plus(&self, other: &Self) -> Self {
         if self.negative == other.negative {
             return Self::of(self.negative, add(&self.digits, &other.digits));
@@ -87,7 +86,6 @@ impl Decimal {
         }
     }
 
-    /// The difference.
     pub(crate) fn minus(&self, other: &Self) -> Self {
         let turned = Self::of(!other.negative, other.digits.clone());
         self.plus(&turned)
@@ -136,7 +134,7 @@ impl std::fmt::Display for Decimal {
 /// Parses a message's increment.
 ///
 /// # Errors
-/// When it is no number.
+/// If it is not a number.
 pub(crate) fn increment(block: &[u8]) -> Result<Option<Decimal>, ApiError> {
     match value(block, headers::INCREMENT) {
         None => Ok(None),
@@ -166,10 +164,10 @@ pub(crate) fn check_increment(block: &[u8], payload: &[u8], allowed: bool) -> Re
     Ok(())
 }
 
-/// Parses a stored counter.
+/// Parses the payload of a stored counter.
 ///
 /// # Errors
-/// When there is none.
+/// If it is malformed.
 pub(crate) fn stored(payload: &[u8]) -> Result<Decimal, ApiError> {
     payload
         .strip_prefix(b"{\"val\":\"")
@@ -183,10 +181,10 @@ pub(crate) fn payload(total: &Decimal) -> Vec<u8> {
     format!("{{\"val\":\"{total}\"}}").into_bytes()
 }
 
-/// Parses the counts by source in a stored message.
+/// Parses the per-source counts in a stored message's headers.
 ///
 /// # Errors
-/// When it says it in a way that cannot be read.
+/// If the header is malformed.
 pub(crate) fn sources(block: &[u8]) -> Result<Sources, ApiError> {
     let Some(text) = value(block, headers::COUNTER_SOURCES) else {
         return Ok(Sources::new());

@@ -4,16 +4,16 @@ use natterjack_store::Seq;
 
 use super::id_ring::IdRing;
 
-/// Most ids that are remembered. Above it the oldest are dropped early, which shortens the window at extreme rates
+/// Maximum number of remembered ids. Above it the oldest are dropped early, which shortens the window at extreme rates
 /// instead of growing without bound.
 const IDS_MAX: usize = if cfg!(test) { 4096 } else { 8 * 1024 * 1024 };
-/// Most bytes of remembered ids, for the same reason.
+/// Maximum total size of remembered ids, for the same reason.
 const ID_BYTES_MAX: usize = if cfg!(test) { 256 * 1024 } else { 256 * 1024 * 1024 };
 
 /// Id of the last message that had one, with its sequence.
 pub(crate) type LastId = Option<(Box<[u8]>, Seq)>;
 
-/// Ids and the sequences they got.
+/// The duplicate window: message ids and their sequences.
 #[derive(Debug, Default)]
 pub(crate) struct Dedup {
     window_ns: i64,
@@ -22,11 +22,10 @@ pub(crate) struct Dedup {
     ahead: Option<Ahead>,
 }
 
-/// Ids of messages in flight at the leader of a replicated stream. `ids` then has only applied ones, which expire by
-/// the time of records, so that all replicas agree.
+/// Ids of messages in flight on the leader of a replicated stream. `Dedup::ids` then holds only applied ids, which
+/// expire by record timestamps, so that all replicas agree.
 #[derive(Debug, Default)]
 struct Ahead {
-    /// Ids in flight.
     ids: hashbrown::HashMap<Box<[u8]>, Seq, foldhash::fast::RandomState>,
     now_ns: i64,
 }

@@ -85,18 +85,18 @@ impl<'a> FastReply<'a> {
 /// An open batch.
 #[derive(Debug)]
 pub(crate) struct Flowing {
-    /// Its last received message.
+    /// Batch sequence of the last received message.
     pub(crate) last: u64,
     /// Last stream sequence of its messages.
     pub(crate) stored: Seq,
-    /// Its last acknowledged message.
+    /// Batch sequence of the last acknowledged message.
     pub(crate) acked: u64,
     /// Message at which the next ack is due.
     ack_at: u64,
     /// Messages between acknowledgements.
     pub(crate) every: u64,
     most: u64,
-    /// Whether it ends when a message is missing, as its first message says.
+    /// Whether a gap ends the batch, as set by its first message.
     pub(crate) gap_fails: bool,
     /// Reply subject of its first message, at which a new leader reaches the publisher.
     reply: Vec<u8>,
@@ -110,7 +110,7 @@ impl Flowing {
         if self.last < self.ack_at {
             return false;
         }
-        // In whole steps, even if messages are missing or were refused.
+        // Advance by whole intervals, even if messages are missing or were rejected.
         self.acked = self.last - (self.last - self.ack_at) % self.every;
         self.every = self.every.saturating_mul(2).min(self.most);
         self.ack_at = self.acked + self.every;
@@ -125,7 +125,7 @@ pub(crate) enum Step {
     First,
     /// Store it.
     Next,
-    /// Earlier messages are missing, the first of which was expected. May end the batch.
+    /// Earlier messages are missing, starting at `expected`. May end the batch.
     Gap {
         expected: u64,
         got: u64,
@@ -199,7 +199,7 @@ impl Flows {
             .retain(|_, flow| flow.touched_ns.saturating_add(limits.timeout_ns) > now.mono_ns);
     }
 
-    /// Decides on a message by its position.
+    /// Checks a message's batch sequence, and returns how to handle it.
     pub(crate) fn step(&mut self, now: Now, at: &FastReply<'_>, limits: &BatchLimits) -> Step {
         if at.id.len() > BATCH_ID_BYTES_MAX {
             return Step::Refused(errors::BATCH_PUBLISH_INVALID_BATCH_ID);
@@ -240,7 +240,7 @@ impl Flows {
         let Some(taken) = limits.fast.total.take().filter(|_| has_room) else {
             return Step::Refused(errors::BATCH_PUBLISH_TOO_MANY_INFLIGHT);
         };
-        // A single batch gets its wanted interval at once; with others it starts slowly.
+        // The only open batch gets its requested ack interval at once; otherwise the interval starts at 1 and doubles.
         let every = if others == 0 { at.flow } else { 1 };
         let flow = Flowing {
             last: 0,

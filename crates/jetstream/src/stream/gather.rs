@@ -71,13 +71,13 @@ impl Abandoned {
     }
 }
 
-/// How a message commits its batch.
+/// The value of a message's `Nats-Batch-Commit` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Commit {
     No,
-    /// As its last message.
+    /// Commits the batch, including this message.
     With,
-    /// Without being part of it.
+    /// Commits the batch without this message (`eob`).
     Without,
 }
 
@@ -94,11 +94,11 @@ fn commit(message: &Held) -> Option<Commit> {
 /// Result of a message of a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Gathered {
-    /// It waits for the commit.
+    /// The message is buffered until the commit.
     Waits,
-    /// It commits the batch: these messages are to be stored.
+    /// The message commits the batch; these messages are to be stored.
     Commit(Vec<Held>),
-    /// It is refused, and its batch is abandoned if there was one.
+    /// The message is rejected, and its batch is abandoned if there was one.
     Refused(ApiError, Option<Abandoned>),
 }
 
@@ -237,7 +237,7 @@ impl Batches {
     }
 }
 
-/// Messages of a batch that an empty message committed: the last one gets the commit header.
+/// Sets the commit header on the last message of a batch that was committed with `eob`.
 fn ended(mut messages: Vec<Held>) -> Vec<Held> {
     if let Some(last) = messages.last_mut() {
         last.headers = set_header(&last.headers, headers::BATCH_COMMIT, b"1");

@@ -16,7 +16,6 @@ struct Entry {
     seq: Seq,
     /// End of its text in the chunk; it starts at the end of the previous one.
     text_end: u32,
-    /// Whether it was removed.
     gone: bool,
 }
 
@@ -42,7 +41,7 @@ pub(super) struct IdRing {
     chunks: VecDeque<Chunk>,
     /// Number of expired entries in the first chunk.
     forgotten: usize,
-    /// Number of expired chunks, modulo 2³², at which entry numbers start.
+    /// Number of expired chunks, modulo 2³². Entry numbers are offset by these.
     chunks_before: u32,
     /// Numbers of entries, modulo 2³².
     table: HashTable<u32>,
@@ -95,7 +94,7 @@ impl IdRing {
         Some((entry.seq, entry.ts_ns))
     }
 
-    /// Adds an id that is not in it.
+    /// Adds an id, which must not be present.
     pub(super) fn push(&mut self, id: &[u8], seq: Seq, ts_ns: i64) {
         if self.chunks.back().is_none_or(|c| c.entries.len() == CHUNK) {
             self.chunks.push_back(Chunk::default());
@@ -233,7 +232,7 @@ mod tests {
         #[test]
         fn agrees_with_a_list(steps in proptest::collection::vec(step(), 0..4000)) {
             let (mut ring, mut model) = (IdRing::default(), Vec::<(u16, u64)>::new());
-            // Numbers of entries wrap on the way.
+            // Make the entry numbers wrap around during the test.
             ring.chunks_before = u32::MAX - 1;
             for (n, step) in (1u64..).zip(steps) {
                 match step {

@@ -1,4 +1,4 @@
-//! TTLs of messages that were stored before the stream allowed them. The store does not know these.
+//! TTLs of messages that were stored before the stream enabled `allow_msg_ttl`. The store does not track these.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -16,12 +16,12 @@ use super::{Stream, is_stored};
 pub(crate) struct LateTtls {
     /// Their expiry times, nanoseconds since the Unix epoch.
     expiries: BTreeSet<(i64, Seq)>,
-    /// The last one ever found. Checkpoints keep it, so that a restart searches no further.
+    /// Sequence of the last such message ever found. Checkpoints keep it, to bound the scan after a restart.
     pub(crate) last: Seq,
 }
 
 impl LateTtls {
-    /// Records `record` if it is such a message.
+    /// Tracks `record` if its TTL header is not reflected in the record.
     pub(crate) fn note(&mut self, record: RecordView<'_>) {
         if record.ttl_s() > 0 {
             return;
@@ -34,7 +34,7 @@ impl LateTtls {
         }
     }
 
-    /// Searches the messages up to `last`.
+    /// Scans the messages up to `last` for such TTLs.
     pub(crate) fn search(&mut self, store: &dyn MsgStore, last: Seq) {
         store.scan(&FilterSet::all(), store.state().first_seq, &mut |passing| {
             let record = passing.record();

@@ -14,8 +14,8 @@ fn is_farewell(message: &Message) -> bool {
 }
 
 impl Stream {
-    /// Adds a marker for an expired message to `batch`, which replaces it when stored; returns `false` if the message
-    /// leaves none.
+    /// Adds a delete marker for an expired message to `batch`; its rollup removes the message. Returns `false` if the
+    /// message gets no marker.
     pub(crate) fn mark(&mut self, now: Now, due: &Due, batch: &mut BatchBuilder) -> bool {
         let ttl = self.config.subject_delete_marker_ttl;
         if ttl.0 <= 0 {

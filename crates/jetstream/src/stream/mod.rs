@@ -1,5 +1,4 @@
-//! A stream: its configuration, checks of published messages, and applying its log. Knows consumers only through the
-//! stream's group.
+//! A stream without its consumers: configuration, validation of published messages, and state derived from stored ones.
 
 mod atomic;
 mod check;
@@ -77,15 +76,13 @@ pub struct Stream {
     pub(crate) dedup: Dedup,
     /// Open atomic batches.
     pub(crate) batches: Batches,
-    /// Whether it was created or purged to start at sequence 1, which shows while it is empty.
+    /// Whether the stream was created or purged to start at sequence 1, which affects `first_seq` while it is empty.
     pub(crate) starts_at_one: bool,
-    /// Limits of batches.
     pub(crate) batch_limits: BatchLimits,
     /// Open fast batches.
     pub(crate) flows: fast::Flows,
-    /// Schedules.
     pub(crate) schedules: schedule::Schedules,
-    /// Its usage under the limits of account and server.
+    /// The stream's usage against the account's and server's storage limits.
     pub(crate) charge: Charge,
     /// Origins of its mirror or sources.
     pub(crate) upstreams: Vec<Upstream>,
@@ -106,7 +103,7 @@ fn transform(src: &str, dest: &str) -> Option<Transform> {
     }
 }
 
-/// Whether message `seq` is in the stream. A damaged one is: another replica may have it.
+/// Whether message `seq` is in the stream. A damaged message counts, since another replica may repair it.
 pub(crate) fn is_stored(store: &dyn MsgStore, seq: Seq) -> bool {
     matches!(store.load(seq), Ok(_) | Err(natterjack_store::LoadError::Lost))
 }
@@ -157,7 +154,7 @@ impl Stream {
         self.derive_upstreams();
     }
 
-    /// Its configuration in the stored form.
+    /// The configuration in its stored form.
     #[must_use]
     pub const fn config(&self) -> &StreamConfig {
         &self.config
@@ -193,8 +190,8 @@ impl Stream {
         };
     }
 
-    /// Rolls back decisions after the log refused messages and nothing is in flight. Open fast batches end; origins and
-    /// schedules are asked again.
+    /// Rolls back to the applied state; call when nothing is in flight. Open fast batches end, sources resume from
+    /// their durable positions, and schedules become due again.
     pub(crate) fn rewind(&mut self) {
         self.reset_overlay();
         self.flows.clear();
@@ -221,7 +218,7 @@ impl Stream {
         self.starts_at_one = false;
     }
 
-    /// Updates its usage, including messages in flight.
+    /// Updates the storage usage, including messages in flight.
     pub(crate) fn recharge(&mut self) {
         self.charge.set(self.store.state().bytes + self.overlay.bytes);
     }
@@ -231,7 +228,7 @@ impl Stream {
         self.charge.check(more).is_ok()
     }
 
-    /// Messages and bytes, as the API shows them.
+    /// The stream's state, as the API reports it.
     pub(crate) fn state(&self, consumers: u64) -> StreamState {
         let state = self.store.state();
         let time = |ns: i64| if ns == 0 { GoTime::ZERO } else { GoTime(ns) };

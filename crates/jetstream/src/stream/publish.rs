@@ -1,5 +1,5 @@
-//! Decides on each published message: refuse, report a duplicate, or store under a sequence. The leader decides once,
-//! including messages in flight.
+//! Decides whether a published message is rejected, a duplicate, or stored, and assigns its sequence. Only the leader
+//! does this, taking messages in flight into account.
 
 use natterjack_jsapi::stream::Storage as ApiStorage;
 use natterjack_jsapi::{ApiError, errors, headers};
@@ -26,15 +26,15 @@ pub struct Incoming<'a> {
 /// Decision on a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is stored under this sequence.
+    /// The message is stored under this sequence.
     Stored(Seq),
-    /// The same for a counter, with its new value.
+    /// A counter message is stored under this sequence, with this new value.
     Counted(Seq, String),
-    /// It is a duplicate of the message with this sequence.
+    /// The message is a duplicate of the one with this sequence.
     Duplicate(Seq),
-    /// It has no interest: it uses this sequence and is not stored.
+    /// The message has no interest: it uses this sequence and is not stored.
     Skipped(Seq),
-    /// Refused.
+    /// The message is rejected.
     Refused(ApiError),
 }
 
@@ -60,7 +60,7 @@ impl Asked<'_> {
 }
 
 impl Stream {
-    /// `subject` as the stream stores it.
+    /// Applies the stream's subject transform; `None` if it leaves `subject` alone.
     pub(crate) fn stored_subject(&self, now: Now, subject: &[u8]) -> Option<Vec<u8>> {
         self.transform
             .as_ref()
@@ -112,7 +112,7 @@ impl Stream {
             self.check_headers(now, message)?
         };
         let is_wanted = interest(message.subject) || Self::is_schedule(message, &asked);
-        // The TTL of an unwanted message does not matter.
+        // An invalid TTL is ignored on a message without interest.
         if asked.bad_ttl && is_wanted {
             return Err(Verdict::Refused(errors::MESSAGE_TTL_INVALID));
         }
@@ -156,7 +156,7 @@ impl Stream {
             return Verdict::Refused(errors::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
         }
         self.took(seq, ts_ns);
-        // Ids of unwanted messages count as duplicates too.
+        // Ids of messages without interest enter the duplicate window too.
         if let Some(id) = asked.id {
             self.dedup.insert(id, seq, ts_ns);
         }
@@ -199,7 +199,7 @@ impl Stream {
         }
         let message = match self.store.last_for(subject).map(|seq| self.store.load(seq)) {
             Some(Ok(message)) => message,
-            // Counting from zero would store a wrong total for good.
+            // Counting from zero would permanently store a wrong total.
             Some(Err(natterjack_store::LoadError::Lost)) => {
                 return Err(errors::MESSAGE_COUNTER_BROKEN);
             }

@@ -15,7 +15,7 @@ use crate::cron::{self, BadSchedule};
 
 /// Header value that removes a completed schedule.
 const PURGE: &[u8] = b"purge";
-/// Delay until a schedule is tried again whose message is damaged, or finds no room.
+/// Retry delay for a schedule whose message is damaged or exceeds a storage limit, nanoseconds.
 const RETRY_DELAY_NS: i64 = 1_000_000_000;
 /// Retry delay for a due schedule while a message on its subject is not yet committed, nanoseconds.
 const IN_FLIGHT_DELAY_NS: i64 = 10_000_000;
@@ -93,7 +93,7 @@ fn due(block: &[u8], ts_ns: i64, now_ns: i64) -> Result<cron::Due, ApiError> {
 }
 
 impl Stream {
-    /// Checks a message's schedule headers; records their effect in `asked`.
+    /// Checks a message's schedule headers, and records their effect in `parsed`.
     pub(super) fn check_schedule(
         &mut self,
         now: Now,

@@ -16,16 +16,16 @@ use crate::source::{Position, Upstream, consumer_name, parse_source_header};
 /// Longest gap that is written as empty records; longer ones are one command.
 const GAP_RECORDS_MAX: u64 = 16;
 
-/// Result for a message of an origin.
+/// Result of copying a message from an origin.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Sourced {
-    /// It is stored, or was already.
+    /// The message is stored, or was already.
     Done,
-    /// It has no interest.
+    /// The message has no interest.
     Unwanted,
     /// Sequences up to this one must be skipped first.
     Gap(Seq),
-    /// There is no room now.
+    /// The message cannot be stored now, and blocks later ones.
     Full(ApiError),
 }
 
@@ -181,9 +181,9 @@ impl Stream {
         Sourced::Done
     }
 
-    /// Stores `message` of the source `upstream`, unless it is a duplicate. As on nats-server, a message that may not
-    /// be stored blocks all later ones, so that none is missing once the configuration allows it. `renamed` is its
-    /// transformed subject.
+    /// Stores `message` from the source `upstream`, unless it is a duplicate. As on nats-server, a message that cannot
+    /// be stored blocks all later ones, so that none is missing once the configuration allows it. `transformed` is its
+    /// subject after the source's transform.
     pub(crate) fn take_in(
         &mut self,
         now: Now,

@@ -14,7 +14,7 @@ const NAME_BYTES_MAX: usize = 255;
 /// Checks the request to create template `name`, and returns it with defaults; `exists` says whether the name is taken.
 ///
 /// # Errors
-/// The first refusal, in the words of the servers that had templates.
+/// The first error, with the texts of the nats-server versions that had templates.
 pub fn check_template(
     name: &str,
     wanted: &Template,

@@ -13,7 +13,7 @@ pub(crate) fn header<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
     Some(&field[spaces..])
 }
 
-/// The same, but `None` for an empty value.
+/// Like [`header`], but returns `None` for an empty value.
 pub(crate) fn value<'a>(block: &'a [u8], name: &str) -> Option<&'a [u8]> {
     header(block, name).filter(|v| !v.is_empty())
 }
@@ -102,7 +102,7 @@ pub(crate) fn replace_header(block: &[u8], name: &str, value: &[u8]) -> Vec<u8> 
     out
 }
 
-/// Whether any of the fields of `block` has a name that `is`.
+/// Whether any field name in `block` satisfies `predicate`.
 pub(crate) fn has_field(block: &[u8], is: impl Fn(&[u8]) -> bool) -> bool {
     let fields = block.split(|b| *b == b'\n').skip(1);
     fields
@@ -115,7 +115,7 @@ pub(crate) fn remove_header(block: &[u8], name: &str) -> Vec<u8> {
     remove_where(block, |field| field == name.as_bytes())
 }
 
-/// `block` without fields whose name satisfies `goes`; empty if none are left.
+/// `block` without the fields whose name satisfies `should_remove`; empty if none are left.
 pub(crate) fn remove_where(block: &[u8], goes: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let Some(end) = find(block, b"\r\n").map(|at| at + 2) else {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! Applies the records of a stream's log that concern consumers' own raft groups.
+//! Applies the [`GroupChange`] records in a stream's log, which describe the consumers' own raft groups.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +9,33 @@ use super::super::grouped::{ConsumerGroup, GroupChange, OWN_GROUP, Progress, Ste
 use super::super::{Created, Lead, State};
 use super::Applied;
 
-/// Groups of a stream's consumers.
+/// The committed raft groups of a stream's consumers.
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     pub(crate) by_consumer: BTreeMap<u32, ConsumerGroup>,
-    /// Whether a group began, ended, is to end or has another leader since the flag was cleared.
+    /// Whether a group was created, began closing, ended or changed its leader since the flag was cleared.
     pub(crate) has_news: bool,
     /// Whether a consumer may need a group that it does not have.
     pub(crate) may_lack: bool,
     /// Consumers with a new summary since the list was cleared.
     pub(crate) summed: Vec<u32>,
-    /// Consumers whose groups ended since the list was cleared, each with a server that its next group must not have.
+    /// Consumers whose groups ended since the list was cleared, each with a server to exclude from its next group, or
+    /// 0.
     pub(crate) ended: Vec<(u32, u64)>,
 }
 
 impl Applied {
-    /// Name and configuration of a consumer.
     pub(crate) fn described(&self, id: u32) -> Option<(&str, &ConsumerConfig)> {
         let consumer = self.consumers.get(&id)?;
         Some((&consumer.name, &consumer.config))
     }
 
-    /// State of a consumer; of one with a group, as of its last summary.
+    /// Committed state of a consumer. If it has its own group, this is the state of the last summary.
     pub(crate) fn state(&self, id: u32) -> Option<&State> {
         self.consumers.get(&id).map(|consumer| &consumer.state)
     }
 
-    /// Everything a server needs to begin to serve a consumer from the `progress` of its group.
+    /// Like [`Self::created`], but with `progress`, the state of the consumer's own group.
     pub(crate) fn created_at(&self, id: u32, progress: &Progress) -> Option<Created> {
         let consumer = self.consumers.get(&id)?;
         let state = State {
@@ -54,7 +54,7 @@ impl Applied {
         take_created(&mut bytes.as_slice())
     }
 
-    /// Applies a record. Returns whether the consumer went to its group or came back.
+    /// Applies a record. Returns whether the consumer moved to its own group or back to the stream's leader.
     pub(super) fn change_group(&mut self, id: u32, GroupChange { token, step }: GroupChange) -> bool {
         let group = self.groups.by_consumer.get_mut(&id);
         match (step, group) {
@@ -79,7 +79,7 @@ impl Applied {
         }
     }
 
-    /// Takes the state of a summary. Returns whether it is the group's last.
+    /// Applies a summary. Returns whether it is the group's final one.
     fn sum(&mut self, id: u32, summary: &Summary) -> bool {
         let known = (self.consumers.get_mut(&id), self.groups.by_consumer.get_mut(&id));
         let ((Some(consumer), Some(group)), Some(progress)) = (known, Progress::decode(&summary.progress))
@@ -108,7 +108,7 @@ impl Applied {
         progress.is_sealed
     }
 
-    /// Returns a consumer to its stream's leader, if it has a group.
+    /// Ends a consumer's group and returns the consumer to the stream's leader. Returns `false` if it has no group.
     pub(super) fn end_group(&mut self, id: u32) -> bool {
         let Some(group) = self.groups.by_consumer.remove(&id) else {
             return false;
@@ -147,7 +147,7 @@ impl Applied {
 }
 
 impl Lead {
-    /// The next epoch, in which `server` serves.
+    /// Returns the next epoch, with `server` as the owner.
     pub(crate) const fn passed_to(self, server: u64) -> Self {
         Self {
             server,

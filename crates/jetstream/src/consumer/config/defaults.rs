@@ -5,18 +5,18 @@ use natterjack_jsapi::{ApiError, Nanos, errors};
 
 use super::{Surroundings, pedantic};
 
-/// Wait for an acknowledgement unless told otherwise.
+/// Default `ack_wait`.
 const ACK_WAIT: Nanos = Nanos::from_secs(30);
-/// Unacknowledged messages unless told otherwise.
+/// Default `max_ack_pending`.
 const MAX_ACK_PENDING: i64 = 1000;
-/// Waiting pulls unless told otherwise.
+/// Default `max_waiting`.
 const MAX_WAITING: i64 = 512;
-/// Life of an ephemeral consumer without client unless told otherwise.
+/// Default `inactive_threshold` of an ephemeral consumer.
 const INACTIVE_THRESHOLD: Nanos = Nanos::from_secs(5);
-/// How long a pin lasts unless told otherwise.
+/// Default `priority_timeout` of a pinned client.
 const PIN_TIMEOUT: Nanos = Nanos::from_secs(120);
 
-/// Heartbeat of consumers that acknowledge by flow control.
+/// Heartbeat interval of consumers with `ack_policy: flow_control`.
 pub(super) const FLOW_ACK_HEARTBEAT: Nanos = Nanos::from_secs(1);
 
 pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
@@ -86,7 +86,7 @@ pub(super) fn fill_defaults(config: &mut ConsumerConfig, around: &Surroundings<'
     Ok(())
 }
 
-/// Sets the fields that acknowledging by flow control needs.
+/// Sets the fields that `ack_policy: flow_control` requires.
 fn fill_flow_control(config: &mut ConsumerConfig, strict: bool) {
     if strict || config.deliver_subject.is_empty() {
         return;
@@ -95,7 +95,7 @@ fn fill_flow_control(config: &mut ConsumerConfig, strict: bool) {
     config.idle_heartbeat = FLOW_ACK_HEARTBEAT;
 }
 
-/// Numbers below zero are taken for none.
+/// Replaces negative values by 0, or rejects them if `strict`.
 fn not_negative(config: &mut ConsumerConfig, strict: bool) -> Result<(), ApiError> {
     for (n, what) in [
         (&mut config.max_batch, "max_batch"),

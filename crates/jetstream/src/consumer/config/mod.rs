@@ -1,5 +1,5 @@
-//! Whether a consumer may be configured so: defaults, checks and corrections, in the order and words of nats-server, asked by
-//! running it.
+//! Validates a consumer's configuration and fills in defaults. The order of the checks and the error texts are those
+//! observed on nats-server.
 
 mod defaults;
 mod policy;
@@ -17,29 +17,29 @@ use defaults::fill_defaults;
 pub use policy::check_group_name;
 use policy::{check_flow_ack, check_groups, check_start};
 
-/// Shortest heartbeat.
+/// Minimum `idle_heartbeat`.
 const HEARTBEAT_MIN: Nanos = Nanos::from_millis(100);
 /// Limits of the server and the account.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Limits {
-    /// Unacknowledged messages; 0 and negative are unlimited.
+    /// Maximum `max_ack_pending`; 0 and negative are unlimited.
     pub max_ack_pending: i64,
-    /// Largest pull batch; 0 is unlimited.
+    /// Maximum pull batch; 0 is unlimited.
     pub max_request_batch: i64,
-    /// Consumers of a stream; 0 and negative are unlimited.
+    /// Maximum consumers per stream; 0 and negative are unlimited.
     pub max_consumers: i64,
 }
 
-/// Facts that checks need beside the configuration.
+/// Inputs for validation besides the configuration itself.
 #[derive(Debug, Clone, Copy)]
 pub struct Surroundings<'a> {
-    /// The stream.
+    /// Configuration of the consumer's stream.
     pub stream: &'a StreamConfig,
-    /// Limits.
+    /// Limits of the server and the account.
     pub limits: &'a Limits,
-    /// Refuse instead of correcting.
+    /// Reject invalid values instead of correcting them.
     pub pedantic: bool,
-    /// Whether the consumer stays without a client. An update does not change it, whatever names it gives.
+    /// Whether the consumer outlives its clients. An update does not change this, whichever names it sets.
     pub durable: bool,
 }
 
@@ -51,14 +51,14 @@ fn when(refuse: bool, error: ApiError) -> Result<(), ApiError> {
     if refuse { Err(error) } else { Ok(()) }
 }
 
-/// Fills in defaults, then checks.
+/// Fills in defaults, then validates.
 ///
 /// # Errors
-/// nats-server's.
+/// The error that nats-server returns.
 pub fn check(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(), ApiError> {
-    // As asked for: corrections below do not lower it.
+    // Computed from the request, so that the corrections below do not lower it.
     let level = versioning::consumer_level(config);
-    // A single server's answer; a server in a cluster replaces it.
+    // The error of a standalone server; a clustered server replaces it.
     when(
         config.num_replicas > 1 && around.stream.num_replicas <= 1,
         errors::STREAM_REPLICAS_NOT_SUPPORTED,
@@ -90,7 +90,7 @@ pub fn check(config: &mut ConsumerConfig, around: &Surroundings<'_>) -> Result<(
     Ok(())
 }
 
-/// The name that stays and the name, and what errors call them.
+/// Returns the name and the durable name, each with its label in error texts.
 fn names(config: &ConsumerConfig) -> [(&str, &'static str); 2] {
     [(&config.name, "name"), (&config.durable_name, "durable name")]
 }
@@ -106,7 +106,7 @@ fn check_names(config: &ConsumerConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The last thing that is looked at.
+/// nats-server checks name lengths last.
 fn check_name_lengths(config: &ConsumerConfig) -> Result<(), ApiError> {
     let long = names(config).iter().any(|(name, _)| name.len() > NAME_BYTES_MAX);
     when(long, errors::consumer_name_too_long(NAME_BYTES_MAX))
@@ -215,7 +215,7 @@ fn check_limits(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result<()
     )
 }
 
-/// The filters of a configuration, however they are given.
+/// Returns the filters from either `filter_subject` or `filter_subjects`.
 #[must_use]
 pub fn filters(config: &ConsumerConfig) -> Vec<&str> {
     if config.filter_subject.is_empty() {
@@ -236,7 +236,7 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
     )?;
     let list: Vec<&[u8]> = filters(config).into_iter().map(str::as_bytes).collect();
     let invalid = list.iter().position(|filter| !is_valid_subject(filter));
-    // Filters that cross without one holding the other are let through, as by nats-server.
+    // Like nats-server, accept filters that overlap as long as neither is a subset of the other.
     when(
         any_covered(&list[..invalid.unwrap_or(list.len())]),
         errors::CONSUMER_OVERLAPPING_SUBJECT_FILTERS,
@@ -247,17 +247,17 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
     )
 }
 
-/// Percent of acknowledgements to sample; 0 is none.
+/// Parses `sample_freq` into the percentage of acks to sample; 0 is none.
 ///
 /// # Errors
-/// The text behind `failed to parse consumer sampling configuration: `.
+/// The text that follows `failed to parse consumer sampling configuration: `.
 pub fn sample_percent(text: &str) -> Result<u8, String> {
     if text.is_empty() {
         return Ok(0);
     }
     let digits = text.trim_end_matches('%');
     match digits.parse::<i64>() {
-        // nats-server puts the error of the conversion here, and there is none.
+        // nats-server prints the conversion error here, which is nil.
         Ok(n) if n < 0 => Err("<nil>".into()),
         Ok(n) => Ok(u8::try_from(n.min(100)).unwrap_or(100)),
         Err(_) => Err(format!(
@@ -282,10 +282,10 @@ fn check_retention(config: &ConsumerConfig, around: &Surroundings<'_>) -> Result
     Ok(())
 }
 
-/// Checks whether a consumer may get another configuration; `heard` tells whether its deliver subject has interest.
+/// Checks an update from `old` to `new`. `has_interest` is whether the old deliver subject has interest.
 ///
 /// # Errors
-/// nats-server's, as [`errors::consumer_create`].
+/// The error that nats-server returns, mostly [`errors::consumer_create`].
 pub fn check_update(old: &ConsumerConfig, new: &ConsumerConfig, heard: bool) -> Result<(), ApiError> {
     let fixed: [(bool, &str); 13] = [
         (

@@ -1,4 +1,4 @@
-//! Checks of where a consumer starts, its priority groups, and acknowledgement by flow control.
+//! Validates a consumer's deliver policy, its priority groups, and `ack_policy: flow_control`.
 
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy};
 use natterjack_jsapi::{ApiError, errors};
@@ -45,7 +45,7 @@ pub(super) fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
                 return fail("deliver by start time", "start time is not set");
             }
             if seq {
-                // nats-server says it twice.
+                // nats-server's text has the doubled word.
                 return fail("deliver by start time", "start start sequence is also set");
             }
             Ok(())
@@ -79,10 +79,10 @@ pub(super) fn check_groups(config: &ConsumerConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether a priority group may be called so.
+/// Validates the name of a priority group.
 ///
 /// # Errors
-/// 10162 when it is too long or has other characters.
+/// 10162 if it is too long or has invalid characters.
 pub fn check_group_name(group: &str) -> Result<(), ApiError> {
     let valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'/' | b'_' | b'=' | b'-');
     let fits = group.len() <= GROUP_BYTES_MAX && group.bytes().all(valid);

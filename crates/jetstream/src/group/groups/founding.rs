@@ -1,4 +1,4 @@
-//! Decisions of a stream's leader about its consumers' own groups: founds them, logs their summaries, and ends them.
+//! The stream leader's side of consumer groups: creates them, logs their summaries, and ends them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +12,15 @@ use crate::command::Command;
 use crate::consumer::{Applied, ConsumerGroup, GroupChange, MOVED, Step, own_replicas, take};
 use crate::effect::Effects;
 
-/// Most groups of one stream. Further consumers stay in the stream's group, since each member costs memory.
+/// Maximum number of groups per stream. Further consumers stay in the stream's group, since each member costs memory.
 const GROUPS_MAX: usize = 256;
-/// Time for a group to seal its log while one of its servers leaves, nanoseconds.
+/// How long a group that loses a server has to seal its log before it is ended by force, nanoseconds.
 const SEAL_NS: u64 = 5_000_000_000;
 
 /// The servers of a stream, as its leader sees them.
 #[derive(Debug, Clone, Copy)]
 pub struct GroupServers<'a> {
-    /// Servers that are to keep their replicas.
+    /// Servers that keep their replica of the stream.
     pub staying: &'a BTreeSet<u64>,
     /// Servers that can join a new group at once.
     pub ready: &'a BTreeSet<u64>,
@@ -33,16 +33,16 @@ pub(super) struct Plans {
     records: Vec<(u32, Vec<u8>)>,
     /// The newest summary of each consumer, for the same entry.
     summaries: BTreeMap<u32, Vec<u8>>,
-    /// Groups whose founding is not committed, by consumer.
+    /// Groups whose creation is not committed yet, by consumer.
     pub(super) founded: BTreeMap<u32, ConsumerGroup>,
-    /// Since when groups are closing, by token; `None` once their end is proposed.
+    /// When each group started closing, by token; `None` once its end is proposed.
     closing: BTreeMap<u32, Option<u64>>,
-    /// A server that the next group of a consumer must not have.
+    /// The server to exclude from a consumer's next group.
     avoided: BTreeMap<u32, u64>,
 }
 
 impl Plans {
-    /// Drops the decisions that `applied` has.
+    /// Drops the decisions that are now committed in `applied`.
     pub(super) fn settle(&mut self, applied: &mut Applied, leads: bool) {
         let ended = std::mem::take(&mut applied.groups.ended);
         if !leads {
@@ -73,7 +73,7 @@ impl super::Groups {
         !self.plans.records.is_empty() || !self.plans.summaries.is_empty()
     }
 
-    /// Takes them.
+    /// Takes the records for the next entry.
     pub(in crate::group) fn take_records(&mut self) -> Vec<(u32, Vec<u8>)> {
         let summaries = std::mem::take(&mut self.plans.summaries);
         summaries
@@ -82,7 +82,7 @@ impl super::Groups {
             .collect()
     }
 
-    /// Forgets the decisions of a leadership that has ended.
+    /// Drops the uncommitted decisions when this server stops leading the stream.
     pub(in crate::group) fn drop_plans(&mut self) {
         let plans = std::mem::take(&mut self.plans);
         self.seats.retain(|id, _| !plans.founded.contains_key(id));
@@ -98,7 +98,7 @@ impl StreamGroup {
         replica.is_some_and(|replica| replica.leads && replica.consumers.groups.may_lack)
     }
 
-    /// Founds and ends groups so that they fit their consumers and `servers`. Does nothing on a follower.
+    /// Creates and ends groups to match the consumers' replica counts and `servers`. Does nothing on a follower.
     pub fn plan_groups(&mut self, servers: GroupServers<'_>, now: Now, fx: &mut dyn Effects) {
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.leads) else {
             return;
@@ -119,7 +119,7 @@ impl StreamGroup {
                 plans.propose(*id, group.token, Step::Close { without: 0 });
             }
             let since = plans.closing.entry(group.token).or_insert(Some(now.mono_ns));
-            // Other groups wait for their quorum, and lose nothing.
+            // A group that loses no server waits for its quorum without a timeout, so it loses no acks.
             let loses_server = is_left || group.closing.is_some_and(|without| without != 0);
             let is_over = |since: &mut u64| {
                 seeded::has("group-unsealed")
@@ -129,7 +129,7 @@ impl StreamGroup {
                 plans.propose(*id, group.token, Step::End);
             }
         }
-        // A reset on its way would not reach the new group.
+        // A reset in flight would not reach the new group.
         let resets = self
             .in_flight
             .iter()
@@ -154,7 +154,7 @@ impl StreamGroup {
         for (id, size) in lacking {
             let Some(replica) = &self.replica else { return };
             let plans = &replica.groups.plans;
-            // The end of a group makes room, and asks for another look.
+            // The end of a group frees a slot and sets `may_need_groups` again.
             if replica.consumers.groups.by_consumer.len() + plans.founded.len() >= GROUPS_MAX {
                 break;
             }
@@ -189,7 +189,7 @@ impl StreamGroup {
         while known.contains(&token) {
             token = token.wrapping_add(1);
         }
-        // The group begins with the state after these changes.
+        // Log the consumer's outstanding changes first: the group starts from the state after them.
         let before = self.consumers.take_changes_of(|other| other == id).into_iter();
         groups
             .plans
@@ -216,8 +216,8 @@ impl StreamGroup {
         }
     }
 
-    /// Has the group of a consumer end, so that the stream has its exact state. Its next group avoids server `without`,
-    /// unless that is 0. Called at the stream's leader.
+    /// Closes a consumer's group, so that the stream's log gets its exact state. The next group excludes server
+    /// `without`, unless that is 0. Call on the stream's leader.
     pub fn close_group(&mut self, id: u32, without: u64) {
         let token = self.consumer_group(id).map(|group| group.token);
         if let (Some(token), Some(replica)) = (token, self.replica.as_mut().filter(|r| r.leads)) {
@@ -225,7 +225,7 @@ impl StreamGroup {
         }
     }
 
-    /// Takes the content of a [`GroupAct::Report`](super::GroupAct::Report). Called at the stream's leader.
+    /// Handles the content of a [`GroupAction::Report`](super::GroupAction::Report). Call on the stream's leader.
     pub fn on_summary(&mut self, mut report: &[u8]) {
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.leads) else {
             return;

@@ -1,12 +1,23 @@
-//! Consumers with raft groups of their own, on some of their stream's servers. The leader of such a group serves its
-//! consumer from its replica of the stream, and logs deliveries and acks in the group alone.
+//! Consumers with their own raft group, on a subset of their stream's servers. The group's leader serves the consumer
+//! from its replica of the stream, and logs deliveries and acks only in the group.
 //!
 //! ```text
-//!   stream's log:  found ─────────▶ summary ─────▶ summary ─▶ close ───────▶ last summary
+//!   stream's log:  create ────────▶ summary ─────▶ summary ─▶ close ───────▶ final summary
 //!   group's log:        └▶ changes ─┴─▶ changes ──┴───────────────└▶ seal ──┘
 //! ```
 //!
-//! A group never changes its members. It ends, and the stream's leader founds another from its last state.
+//! - Create: the stream's leader logs the members and a random token. The group starts from the consumer's committed
+//!   state.
+//! - Open: an ack is confirmed once the group commits it. Each entry carries the stream index that its proposer had
+//!   applied, and a new leader serves only after it has applied the stream that far.
+//! - Summary: the group's committed state is copied to the stream's log periodically, so that every replica of the
+//!   stream has a recent one. A restarted member continues from the later of its checkpoint and the last summary.
+//! - Close: the group's leader stops serving and logs a seal. The sealed summary returns the consumer to the stream's
+//!   leader.
+//!
+//! Membership never changes: the stream's leader ends the group and creates another from its final state. If a group
+//! that loses a server does not seal in time, it is ended at its last summary. Later acks are lost then, and their
+//! messages are redelivered.
 
 mod founding;
 mod seat;
@@ -25,56 +36,56 @@ use crate::clock::Now;
 use crate::consumer::{ConsumerGroup, FOUNDED, MOVED, Progress};
 use crate::effect::Effects;
 
-/// Names the group of a consumer.
+/// Identifies a consumer's group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupKey {
-    /// The consumer.
+    /// Consumer id.
     pub consumer: u32,
     /// See [`ConsumerGroup::token`].
     pub token: u32,
 }
 
-/// A consumer with a group of its own.
+/// A consumer with its own raft group.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct Grouped<'a> {
-    /// Names the group.
+    /// Identifies the group.
     pub key: GroupKey,
     /// Name of the consumer.
     pub name: &'a str,
-    /// Its configuration.
+    /// Configuration of the consumer.
     pub config: &'a ConsumerConfig,
-    /// Its group.
+    /// The group's members and status.
     pub group: &'a ConsumerGroup,
 }
 
-/// An event of this server's member of a consumer's group.
+/// A raft event from this server's member of a consumer's group.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum GroupEvent<'a> {
     /// An entry was committed.
     Committed {
-        /// Its position.
+        /// Log position of the entry.
         at: LogId,
-        /// Its content.
+        /// Payload of the entry.
         entry: &'a [u8],
-        /// Its number, if it was proposed here.
+        /// The proposal id, if this server proposed the entry.
         flight: Option<u64>,
     },
     /// A leader's first entry was committed.
     Elected {
-        /// Its position.
+        /// Log position of the entry.
         at: LogId,
-        /// Whether this server leads from here on.
+        /// Whether this server is the new leader.
         is_mine: bool,
     },
-    /// The log did not take the proposal with this number, and may take the next.
+    /// The log rejected the proposal with this id, but may accept the next.
     Refused(u64),
-    /// This server does not lead any more.
+    /// This server is no longer the leader.
     Deposed,
 }
 
-/// Work for the driver of the consumers' groups.
+/// An action for the driver of the consumers' groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupAct {
@@ -82,16 +93,16 @@ pub enum GroupAct {
     Propose {
         /// The group.
         key: GroupKey,
-        /// Term in which this server leads it.
+        /// Term in which this server leads the group.
         term: u64,
-        /// Number of the proposal.
+        /// Proposal id.
         flight: u64,
-        /// Its content.
+        /// Payload of the entry.
         entry: Bytes,
     },
-    /// Pass these bytes to [`StreamGroup::on_summary`] at the stream's leader. They are repeated if they are lost.
+    /// Pass these bytes to [`StreamGroup::on_summary`] on the stream's leader. A lost report is repeated.
     Report(Vec<u8>),
-    /// Hand the leadership over, and then call [`StreamGroup::resume_group`].
+    /// Transfer the leadership, then call [`StreamGroup::resume_group`].
     Transfer {
         /// The group.
         key: GroupKey,
@@ -100,16 +111,16 @@ pub enum GroupAct {
     },
 }
 
-/// A replica's part in the groups of its consumers.
+/// A stream replica's state for its consumers' groups.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// Groups with a member on this server, by consumer.
+    /// This server's members, by consumer.
     seats: BTreeMap<u32, Seat>,
-    /// Seats that may have work.
+    /// Members that may have work.
     due: BTreeSet<u32>,
     /// Decisions of this server while it leads the stream.
     plans: founding::Plans,
-    /// Whether the driver has to compare its members with the groups.
+    /// Whether the driver must reconcile its raft members with the groups.
     has_news: bool,
 }
 
@@ -119,7 +130,7 @@ impl Groups {
         self.seats.get(&id).is_some_and(|seat| seat.serves)
     }
 
-    /// Notes a client that wants its ack for consumer `id` confirmed.
+    /// Queues the reply to an ack for consumer `id` until the ack is committed.
     pub(super) fn acked(&mut self, id: u32, reply: Option<&[u8]>) {
         if let (Some(seat), Some(reply)) = (self.seats.get_mut(&id), reply) {
             seat.open.answers.push(reply.to_vec());
@@ -127,7 +138,7 @@ impl Groups {
         }
     }
 
-    /// Notes that consumer `id` is inactive. Returns `false` if it is not served for a group.
+    /// Marks consumer `id` as inactive. Returns `false` if this server does not serve it for a group.
     pub(super) fn abandon(&mut self, id: u32) -> bool {
         let seat = self.seats.get_mut(&id).filter(|seat| seat.serves);
         seat.is_some_and(|seat| {
@@ -137,7 +148,7 @@ impl Groups {
         })
     }
 
-    /// Size of changes that wait for their groups, bytes, and the number of confirmations that wait with them.
+    /// Returns the bytes of changes not yet proposed to their groups, and the number of ack replies that wait for them.
     pub(super) fn unlogged(&self) -> (usize, usize) {
         let open = self.due.iter().filter_map(|id| Some(&self.seats.get(id)?.open));
         open.fold((0, 0), |(bytes, answers), open| {
@@ -156,7 +167,7 @@ impl Groups {
 }
 
 impl StreamGroup {
-    /// Consumers that have groups, as committed entries leave them.
+    /// Iterates over the consumers with a committed group.
     pub fn consumer_groups(&self) -> impl Iterator<Item = Grouped<'_>> {
         self.replica.iter().flat_map(|replica| {
             let applied = &replica.consumers;
@@ -176,7 +187,7 @@ impl StreamGroup {
         })
     }
 
-    /// The group of a consumer. The stream's leader also knows one that it has just founded.
+    /// The group of a consumer. On the stream's leader this includes a group whose creation is not committed yet.
     #[must_use]
     pub fn consumer_group(&self, id: u32) -> Option<&ConsumerGroup> {
         let replica = self.replica.as_ref()?;
@@ -184,14 +195,14 @@ impl StreamGroup {
         applied.or_else(|| replica.groups.plans.founded.get(&id))
     }
 
-    /// Whether groups have begun, ended or changed their leaders since the last call.
+    /// Returns whether groups were created, ended or changed leaders since the last call.
     pub fn take_group_news(&mut self) -> bool {
         let replica = self.replica.as_mut();
         replica.is_some_and(|replica| std::mem::take(&mut replica.groups.has_news))
     }
 
-    /// Prepares for a new member of a group, from the later of the member's `checkpoint` and the last summary. Returns the
-    /// position after which the member continues, and the state there.
+    /// Initializes this server's member of a group from the later of its `checkpoint` and the last summary. Returns the
+    /// log position after which the member continues, and the state at that position.
     pub fn open_group(
         &mut self,
         key: GroupKey,
@@ -239,8 +250,8 @@ impl StreamGroup {
         }
     }
 
-    /// Has this server hand the leadership of a consumer's group to `to`, once its changes are logged. Returns `false` if
-    /// it does not lead the group.
+    /// Requests a leadership transfer of a consumer's group to `to`, which starts once this server's changes are
+    /// committed. Returns `false` if this server does not lead the group.
     pub fn yield_group(&mut self, id: u32, to: u64) -> bool {
         let Some(groups) = self.replica.as_mut().map(|replica| &mut replica.groups) else {
             return false;
@@ -250,14 +261,14 @@ impl StreamGroup {
         is_led
     }
 
-    /// Ends a [`GroupAct::Transfer`]: this server serves again if it still leads.
+    /// Completes a [`GroupAction::Transfer`]. This server resumes serving if it still leads.
     pub fn resume_group(&mut self, key: GroupKey) {
         if let Some(seat) = self.replica.as_mut().and_then(|replica| replica.groups.seat(key)) {
             seat.resume();
         }
     }
 
-    /// Has all groups look for due work in the next [`Self::run_groups`]; to be called four times a second.
+    /// Marks all groups as due for the next [`Self::run_groups`]. Call four times a second.
     pub fn tick_groups(&mut self) {
         if let Some(groups) = self.replica.as_mut().map(|replica| &mut replica.groups) {
             groups.due.extend(groups.seats.keys());
@@ -275,8 +286,8 @@ impl StreamGroup {
         due.min()
     }
 
-    /// Takes the work of all groups. This server begins or stops to serve their consumers; `may_serve` says whether it is
-    /// able to.
+    /// Starts or stops serving the consumers of due groups, and returns the actions for the driver. `may_serve` is
+    /// whether this server is able to serve.
     pub fn run_groups(&mut self, may_serve: bool, now: Now, fx: &mut dyn Effects) -> Vec<GroupAct> {
         self.divert_changes();
         let due = self.replica.as_mut().map(|r| std::mem::take(&mut r.groups.due));
@@ -299,7 +310,7 @@ impl StreamGroup {
         acts
     }
 
-    /// Begins or stops to serve consumer `id`, as the role of its seat demands.
+    /// Starts or stops serving consumer `id`, according to this server's role in its group.
     fn serve_seat(&mut self, id: u32, may_serve: bool, now: Now, fx: &mut dyn Effects) {
         let Some(replica) = &mut self.replica else { return };
         let Some(seat) = replica.groups.seats.get_mut(&id) else {
@@ -319,7 +330,8 @@ impl StreamGroup {
         }
     }
 
-    /// Moves the changes of consumers that are served for their groups out of the way to the stream's log.
+    /// Moves the changes of consumers served for their own groups to those groups, so that they stay out of the
+    /// stream's log.
     pub(super) fn divert_changes(&mut self) {
         let groups = self.replica.as_mut().map(|replica| &mut replica.groups);
         let Some(groups) = groups.filter(|groups| !groups.seats.is_empty()) else {
@@ -333,7 +345,7 @@ impl StreamGroup {
         }
     }
 
-    /// Stops serving consumer `id` for its group. A leader still logs its changes.
+    /// Stops serving consumer `id` for its group. The group's leader still logs the outstanding changes.
     fn pause_seat(&mut self, id: u32, fx: &mut dyn Effects) {
         self.divert_changes();
         let Some(replica) = &mut self.replica else { return };
@@ -355,8 +367,8 @@ impl StreamGroup {
         }
     }
 
-    /// Stops serving for all groups, because the stream's role changes or its messages are replaced. Their leaders begin
-    /// again when they can.
+    /// Stops serving for all groups, because this replica's role changes or its messages are replaced. Groups that this
+    /// server leads resume when they can.
     pub(super) fn pause_groups(&mut self, fx: &mut dyn Effects) {
         let seats = self
             .replica
@@ -367,7 +379,8 @@ impl StreamGroup {
         }
     }
 
-    /// Follows committed records about groups, and deletions of their consumers. Returns whether a group has ended.
+    /// Reconciles the local members with committed group records and consumer deletions. Returns whether a group has
+    /// ended.
     pub(super) fn settle_groups(&mut self, fx: &mut dyn Effects) -> bool {
         let Some(replica) = &mut self.replica else {
             return false;

@@ -1,4 +1,5 @@
-//! This server's place in one consumer's group: the applied state, and as its leader the changes on their way to the log.
+//! This server's member of one consumer's group: the applied state and, on the leader, the changes that wait to be
+//! committed.
 
 use bytes::Bytes;
 use natterjack_jsapi::consumer::AckPolicy;
@@ -10,26 +11,27 @@ use crate::clock::Now;
 use crate::consumer::{ConsumerGroup, FOUNDED, GroupChange, Progress, Step, Summary, put, take};
 use crate::effect::Effects;
 
-/// First byte of an entry with changes. The entry of the stream that they rely on follows, then the changes.
+/// Tag of an entry with changes. It is followed by the stream index that they depend on, then the changes.
 const CHANGES: u8 = 1;
-/// The entry that ends a group.
+/// Tag of the entry that ends a group.
 const SEAL: u8 = 2;
-/// Least time between summaries of a leader, nanoseconds.
+/// Minimum interval between a leader's summaries, nanoseconds.
 const SUMMARY_NS: u64 = 200_000_000;
-/// The same for each byte of a summary, which limits the cost of many pending messages.
+/// Added to that interval per byte of a summary, to limit the cost of many pending messages, nanoseconds.
 const SUMMARY_BYTE_NS: u64 = 250;
-/// Time without a summary after which other members send one, nanoseconds.
+/// Time without a summary after which followers send one, nanoseconds.
 const STAND_IN_NS: u64 = 1_500_000_000;
-/// Longest time for which a founder serves before it is elected, nanoseconds.
+/// Maximum time that a provisional leader serves without being elected, nanoseconds.
 pub(super) const FOUNDER_NS: u64 = 5_000_000_000;
-/// Time after which a leader that cannot serve hands over, nanoseconds.
+/// Time after which a leader that cannot serve transfers the leadership, nanoseconds.
 const STUCK_NS: u64 = 1_000_000_000;
 
 /// Role of this server in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Follower,
-    /// It served the consumer before the group was founded, and goes on without a break if it is elected first.
+    /// This server served the consumer before the group was created. It continues without interruption if it wins the
+    /// first election.
     Founder {
         until: u64,
     },
@@ -38,10 +40,10 @@ pub(super) enum Role {
     },
 }
 
-/// Progress of a transfer of the leadership.
+/// State of a leadership transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Transfer {
-    /// It waits for the last changes; 0 stands for any server.
+    /// Waits for the last changes to commit. Holds the target, 0 for any server.
     Wanted(u64),
     Begun,
 }
@@ -60,28 +62,28 @@ impl Open {
     }
 }
 
-/// A member of a group.
+/// This server's member of a consumer's group.
 #[derive(Debug)]
 pub(super) struct Seat {
     pub(super) token: u32,
     pub(super) role: Role,
-    /// Last applied entry, and the state there.
+    /// Last applied entry, and the state after it.
     pub(super) at: LogId,
     pub(super) progress: Progress,
     /// Whether the consumer is live on this server.
     pub(super) serves: bool,
     pub(super) open: Open,
     open_due: Option<u64>,
-    /// The one entry in flight, which has number `flights`.
+    /// The only entry in flight; its id is `last_proposal_id`.
     flying: Option<Open>,
     flights: u64,
     transfer: Option<Transfer>,
-    /// Since when it leads and does not serve.
+    /// Since when this server leads without serving, monotonic.
     stuck_since: Option<u64>,
     is_abandoned: bool,
     /// Earliest time of the next summary.
     report_at: u64,
-    /// The summary that the stream had at the last look.
+    /// Position of the stream's last summary at the previous `take_report`.
     summed: LogId,
 }
 
@@ -188,7 +190,8 @@ impl Seat {
         }
     }
 
-    /// Drops the changes that are not applied. Their clients get no answer, since the one in flight may still be committed.
+    /// Becomes a follower and drops the unapplied changes. Their clients get no reply, since the entry in flight may
+    /// still be committed.
     fn follow(&mut self) {
         self.role = Role::Follower;
         (self.open, self.flying) = (Open::default(), None);
@@ -205,7 +208,7 @@ impl Seat {
         self.is_abandoned = true;
     }
 
-    /// Whether its role is to serve the consumer.
+    /// Whether this server should serve the consumer in its current role.
     pub(super) fn wants_to_serve(&self, group: Option<&ConsumerGroup>, now: Now) -> bool {
         match self.role {
             Role::Follower => false,
@@ -217,18 +220,19 @@ impl Seat {
         }
     }
 
-    /// Whether it can begin to serve from the applied state, with the stream `applied` up to there.
+    /// Whether this leader may start to deliver: its changes are committed, and the stream has applied the entries they
+    /// refer to.
     pub(super) fn is_ready(&self, applied: LogIndex) -> bool {
         !self.serves && self.leads() && self.is_settled() && applied >= self.progress.needs
     }
 
     pub(super) const fn begin(&mut self) {
         self.serves = true;
-        // The stream's leader passes requests on to the server that reported last.
+        // Report at once: the stream's leader forwards requests to the server that reported last.
         self.report_at = 0;
     }
 
-    /// Notes that the consumer is not live any more. Returns whether it was.
+    /// Marks the consumer as not served here. Returns whether it was.
     pub(super) fn pause(&mut self) -> bool {
         if !self.leads() {
             self.follow();
@@ -249,7 +253,7 @@ impl Seat {
         (self.transfer, self.stuck_since) = (None, None);
     }
 
-    /// Whether it needs another look before the next tick or event.
+    /// Whether this member must be polled again before the next tick or event.
     pub(super) const fn has_work(&self) -> bool {
         !self.open.is_empty() || self.leads() && !self.serves && !self.progress.is_sealed
     }
@@ -258,7 +262,8 @@ impl Seat {
         self.open_due.filter(|_| self.flying.is_none())
     }
 
-    /// The next proposal: changes made with the stream `applied` up to there, or the seal after them.
+    /// Returns the next proposal: the outstanding changes, tagged with the stream index `applied`, or else the seal of
+    /// a closing group.
     pub(super) fn take_entry(
         &mut self,
         consumer: u32,
@@ -297,7 +302,7 @@ impl Seat {
         })
     }
 
-    /// A transfer that was asked for, or that a leader needs which cannot serve.
+    /// Returns a leadership transfer if one was requested, or if this leader has been unable to serve for too long.
     pub(super) fn take_transfer(&mut self, consumer: u32, now: Now) -> Option<GroupAct> {
         if !self.leads() || self.serves || self.progress.is_sealed || !self.is_settled() {
             self.stuck_since = None;
@@ -316,8 +321,8 @@ impl Seat {
         })
     }
 
-    /// A summary, if the stream lacks news. Committed state is right whoever has it, so other members stand in for a leader
-    /// that is lost.
+    /// Returns a summary if the stream's copy is out of date. Every member has valid committed state, so followers send
+    /// it when the leader does not.
     pub(super) fn take_report(
         &mut self,
         consumer: u32,

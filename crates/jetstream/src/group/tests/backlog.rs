@@ -1,4 +1,4 @@
-//! Memory that piles up while the log or a receiver takes nothing: it is counted, and consumers pause.
+//! Backpressure: memory that accumulates while the log or a receiver is blocked is counted, and consumers pause.
 
 use natterjack_jsapi::ack::AckSubject;
 
@@ -13,7 +13,7 @@ fn pushing(world: &mut World, to: &str) -> u32 {
     id
 }
 
-/// Answers the delivery with ack subject `reply`, and writes nothing.
+/// Acknowledges the delivery with ack subject `reply`, without committing anything.
 fn answer(world: &mut World, id: u32, reply: &str, body: &[u8], confirm: Option<&[u8]>) {
     let ack = AckSubject::parse(reply.as_bytes()).unwrap();
     let now = world.now;

@@ -1,4 +1,4 @@
-//! Consumers: pull and push, acknowledgements of every kind, redelivery, replay, where they start.
+//! Consumers: pull and push, all kinds of acks, redelivery, replay and deliver policies.
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, DeliverPolicy, ReplayPolicy};

@@ -1,4 +1,4 @@
-//! Consumers, gets and schedules at a message that cannot be read.
+//! How consumers, gets and schedules handle a damaged message.
 
 use natterjack_jsapi::request::MsgGet;
 use natterjack_jsapi::stream::StreamConfig;

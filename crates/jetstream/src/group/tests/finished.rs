@@ -1,5 +1,5 @@
-//! Retention removes no message that nobody finished: random schedules of publishers, workers, streams that copy, edits, start
-//! overs and restarts. After each step whatever left the stream must have been finished, and be held by no consumer.
+//! Retention never removes a message too early. Runs random sequences of publishes, workers, sources, edits, resets and
+//! restarts, and checks after each step that no consumer still needed a removed message.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ const FILTERS: [&[&str]; 5] = [&[], &["s.a"], &["s.b"], &["s.c"], &["s.a", "s.b"
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Worker,
-    /// A worker whose consumer is kept in memory.
+    /// A worker with a memory consumer.
     Volatile,
     /// The durable consumer of a mirror or source.
     Copier,
@@ -31,7 +31,7 @@ enum Kind {
 #[derive(Debug, Clone)]
 enum Step {
     Publish(usize),
-    /// A schedule on the subject, due in so many seconds.
+    /// Publishes a schedule for the subject, due in this many seconds.
     Schedule(usize, u64),
     Create(usize, Kind, usize),
     Delete(usize),
@@ -75,7 +75,7 @@ struct Client {
     id: u32,
     kind: Kind,
     filter: usize,
-    /// Messages before this one are not asked for.
+    /// The consumer does not need messages before this sequence.
     from: u64,
     /// Deliveries without acknowledgement: ack subject and sequence in the stream.
     delivered: Vec<(String, u64)>,
@@ -97,7 +97,7 @@ struct Play {
     world: Option<World>,
     retention: Retention,
     clients: BTreeMap<usize, Client>,
-    /// Messages that are there: their subjects, and for schedules when they are due.
+    /// Stored messages: their subjects, and for schedules the due time.
     there: BTreeMap<u64, (String, Option<u64>)>,
     finished: BTreeSet<u64>,
     plans: u32,
@@ -156,7 +156,7 @@ impl Play {
         self.world.as_mut().unwrap()
     }
 
-    /// Makes or edits a consumer as the API does; nothing happens where that is refused.
+    /// Creates or updates a consumer as the API does; does nothing if the request is rejected.
     fn admit(&mut self, slot: usize, kind: Kind, filter: usize, action: ConsumerAction) {
         let mut config = wanted(slot, kind, filter);
         let world = self.world();
@@ -198,7 +198,7 @@ impl Play {
         self.listen();
     }
 
-    /// The copying stream listens on its deliver subject.
+    /// Signals interest in the deliver subjects of the sources.
     fn listen(&mut self) {
         let world = self.world.as_mut().unwrap();
         for client in self.clients.values().filter(|c| c.kind == Kind::Copier) {
@@ -230,7 +230,7 @@ impl Play {
         let world = self.world.as_mut().unwrap();
         let (reply, seq) = client.delivered[n].clone();
         if client.kind == Kind::Copier {
-            // All it was given up to here is safe.
+            // A source acknowledges everything delivered up to this message.
             let taken: Vec<u64> = client.delivered.drain(..=n).map(|(_, seq)| seq).collect();
             client.done.extend(&taken);
             self.finished.extend(&taken);
@@ -269,7 +269,7 @@ impl Play {
         client.delivered.clear();
     }
 
-    /// A stream that copies comes back and goes on behind what it has.
+    /// A source reconnects and resumes after the last message it acknowledged.
     fn reconnect(&mut self, slot: usize) {
         let Some(client) = self.clients.get_mut(&slot).filter(|c| c.kind == Kind::Copier) else {
             return;
@@ -391,7 +391,7 @@ impl Play {
                 return Err(format!("{seq} on {subject} is gone, and nobody had finished it"));
             }
         }
-        // Messages published by schedules since then are there as well.
+        // Add the messages that schedules have published since.
         for seq in 1..=world.group.stream().store.state().last_seq.0 {
             if let Ok(message) = world.group.stream().store.load(Seq(seq)) {
                 let subject = String::from_utf8_lossy(message.subject()).into_owned();
@@ -438,7 +438,7 @@ fn a_source_of_some_subjects_leaves_the_others() {
     play.ack(0, 1);
     let state = play.world().group.state();
     assert_eq!((state.messages, state.first_seq), (2, 1));
-    // Consumers by which other streams copy leave room for workers.
+    // A source's consumer does not conflict with workers on a work queue.
     play.admit(1, Kind::Worker, 0, ConsumerAction::default());
     assert_eq!(play.clients.len(), 2);
 }

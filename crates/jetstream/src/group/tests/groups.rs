@@ -1,5 +1,5 @@
-//! A consumer with a raft group of its own on two replicas, whose log the test plays. Confirmed acks must hold, and every
-//! message must come, whoever leads the stream and the group.
+//! A consumer with its own raft group on two replicas; the test simulates the group's log. Confirmed acks must persist
+//! and every message must be delivered, whichever server leads the stream and the group.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::{GroupAct, GroupEvent, GroupKey, GroupServers};
 /// Id of the only consumer.
 const ID: u32 = 1;
 
-/// A proposal on its way.
+/// An uncommitted proposal.
 struct Flying {
     from: usize,
     flight: u64,
@@ -27,7 +27,7 @@ struct Flying {
 
 struct World {
     pair: Pair,
-    /// The group that has members.
+    /// The current group.
     key: Option<GroupKey>,
     last: LogId,
     leader: Option<usize>,
@@ -139,7 +139,7 @@ impl World {
         self.hear();
     }
 
-    /// Has member `next` lead. The entry in flight is committed if it `is_kept`.
+    /// Elects member `next`. The entry in flight is committed if `is_kept`.
     fn elect(&mut self, next: usize, is_kept: bool) {
         if let Some(old) = self.leader.replace(next) {
             self.tell(old, GroupEvent::Deposed);
@@ -156,7 +156,7 @@ impl World {
         }
     }
 
-    /// Lets both replicas do the work of the group.
+    /// Runs the group on both replicas and performs their actions.
     fn run(&mut self) {
         for from in 0..2 {
             let (now, replica) = (self.pair.now, &mut self.pair.replicas[from]);
@@ -198,7 +198,7 @@ impl World {
         }
     }
 
-    /// Takes confirmations in: their reply subject names the message.
+    /// Collects ack confirmations, whose reply subject ends in the stream sequence.
     fn hear(&mut self) {
         for replica in &mut self.pair.replicas {
             let confirmations = replica.fx.sent.extract_if(.., |(to, _)| to.starts_with("told."));
@@ -215,7 +215,8 @@ impl World {
         (0..2).filter(serves).collect()
     }
 
-    /// Pulls wherever the consumer is served, and acknowledges the messages that `acks` picks. Gives their sequences.
+    /// Pulls on the serving replica, and acknowledges the messages that `acks` selects. Returns the delivered
+    /// sequences.
     fn consume(&mut self, mut acks: impl FnMut(u64) -> bool) -> Vec<u64> {
         self.hear();
         let (serving, mut came) = (self.serving(), Vec::new());

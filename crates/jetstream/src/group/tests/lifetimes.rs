@@ -1,4 +1,4 @@
-//! How long consumers, their requests and schedules live, as clients of nats-server count on it.
+//! Lifetimes of consumers, pull requests and schedules, as clients of nats-server expect them.
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::stream::{Retention, StreamConfig};
@@ -26,7 +26,7 @@ fn consumers_in_memory_end_with_the_server() {
         let consumers = world.group.consumers();
         assert!(consumers.lookup("m").is_none() && consumers.lookup("d").is_some());
     }
-    // None of them holds anything back any more.
+    // The deleted memory consumers no longer retain messages.
     let id = world.group.consumers().lookup("d").unwrap();
     assert_eq!(world.pull(id, "2").len(), 2);
     world.ack(id, "$JS.ACK.S.d.1.1.1.0.0", "+ACK");
@@ -152,7 +152,7 @@ fn a_schedule_without_interest_waits_for_its_time() {
             &[("Nats-Schedule", &at), ("Nats-Schedule-Target", target)],
         );
     }
-    // A consumer that ends frees other messages than this one.
+    // Deleting a consumer releases messages, but not the schedules.
     world.command(crate::Command::ConsumerDelete { id: other });
     assert_eq!(world.group.state().messages, 2);
     world.pass(6 * SECOND);

@@ -1,4 +1,4 @@
-//! A group over a real store, driven by hand: what is published, delivered, acknowledged, and what a restart keeps.
+//! Test harness that drives a `StreamGroup` over a real store on a simulated disk.
 
 mod backlog;
 mod consume;
@@ -45,13 +45,13 @@ use crate::{Command, Environment};
 pub(super) const SECOND: u64 = 1_000_000_000;
 const FOLDER: &str = "/store";
 
-/// Writes down what the group asks for.
+/// Records the group's effects.
 #[derive(Debug, Default)]
 pub(super) struct Recorder {
     /// `subject stored-subject reply payload` of each delivery.
     pub(super) deliveries: Vec<(String, String, String, String)>,
     pub(super) sent: Vec<(String, String)>,
-    /// Times that something had to leave at once.
+    /// Number of `flush` calls.
     pub(super) flushes: usize,
     pub(super) advisories: Vec<String>,
     /// Content of each advisory.
@@ -126,7 +126,7 @@ pub(super) struct World {
     next_ticket: u64,
 }
 
-/// A disk without anything that waits for a real one: thousands of worlds come and go in a test.
+/// Creates a simulated disk, so that tests with thousands of worlds do not wait for real syncs.
 fn disk() -> SimDisk {
     let disk = SimDisk::default();
     disk.create_dir_all(Path::new(FOLDER)).unwrap();
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// A stream of the same name that was made some time later.
+    /// Creates a stream of the same name, with a creation time `ns` later.
     pub(super) fn later(ns: u64) -> Self {
         let mut world = Self::new(|_| {});
         let created = GoTime(world.now.plus(ns).wall_ns);
@@ -209,14 +209,14 @@ impl World {
         world
     }
 
-    /// The process dies and comes back: only what the disk has is left.
+    /// Simulates a process restart: only the disk's content survives.
     pub(super) fn restart(self, change: impl FnOnce(&mut StreamConfig)) -> Self {
         let Self { disk, now, store, .. } = self;
         store.shutdown();
         Self::found(disk, now, change)
     }
 
-    /// The machine dies: what was not forced to the disk is lost.
+    /// Simulates a power loss: unsynced writes are lost.
     pub(super) fn crash(self, change: impl FnOnce(&mut StreamConfig)) -> Self {
         let disk = self.disk.crash(self.disk.operations(), Crash::Lose);
         self.store.shutdown();
@@ -247,7 +247,7 @@ impl World {
         }
     }
 
-    /// Makes all that was applied durable as a checkpoint.
+    /// Writes a checkpoint of the applied state.
     pub(super) fn checkpoint(&mut self) {
         let (state, applied) = (self.group.checkpoint(), self.group.applied());
         self.group.store().checkpoint(applied, state.into());
@@ -272,7 +272,7 @@ impl World {
         self.group.committed(index, self.now, &mut self.fx)
     }
 
-    /// Writes what is proposed, waits until it is durable, and lets consumers run.
+    /// Runs consumers and commits proposals until nothing is left to do.
     pub(super) fn settle(&mut self) -> Vec<(Ticket, Outcome)> {
         let mut outcomes = Vec::new();
         loop {
@@ -360,7 +360,7 @@ impl World {
         self.fx.deliveries.drain(..).map(|d| d.3).collect()
     }
 
-    /// Answers the delivery with ack subject `reply`.
+    /// Acknowledges the delivery with ack subject `reply`.
     pub(super) fn ack(&mut self, id: u32, reply: &str, body: &str) {
         let ack = AckSubject::parse(reply.as_bytes()).unwrap();
         let (now, body) = (self.now, body.as_bytes());
@@ -369,7 +369,7 @@ impl World {
         self.settle();
     }
 
-    /// First status line sent to `to`, taken away.
+    /// Removes the first message sent to `to`, and returns its status line.
     pub(super) fn status(&mut self, to: &str) -> Option<String> {
         let at = self.fx.sent.iter().position(|(t, _)| t == to)?;
         let block = self.fx.sent.remove(at).1;

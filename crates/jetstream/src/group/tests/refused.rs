@@ -11,7 +11,7 @@ use crate::{Command, Outcome, Ticket};
 const WHY: &str = "no space left on device";
 
 impl World {
-    /// Publishes without waiting for anything.
+    /// Publishes without committing.
     fn send(&mut self, payload: &str, headers: &str) {
         let headers = if headers.is_empty() {
             String::new()
@@ -27,7 +27,7 @@ impl World {
         self.group.publish(self.now, &message, &mut self.fx);
     }
 
-    /// Proposes what is next to a log that will refuse it.
+    /// Puts the next proposal in flight as `index`, without writing it.
     fn fly(&mut self, index: u64) {
         let proposal = self.group.take_proposal(self.now).unwrap();
         self.group.proposed(LogIndex(index), proposal);
@@ -52,7 +52,7 @@ fn the_next_message_gets_the_sequence_of_the_first_refused() {
         world.send(payload, "");
         world.fly(index);
     }
-    // Decided, and not with the log yet.
+    // Accepted, but not proposed yet.
     world.send("four", "");
     world.refuse(101);
     assert!(

@@ -1,5 +1,5 @@
-//! Two replicas of a stream: one leads, its entries go to the other, and they change places again and again. They must agree on
-//! everything that is applied, and nothing acknowledged may be lost.
+//! Two replicas of a stream that swap leadership repeatedly. They must agree on the applied state, and no acknowledged
+//! message may be lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc;
@@ -15,7 +15,7 @@ use crate::clock::Now;
 use crate::stream::Incoming;
 use crate::{Command, Outcome, StreamGroup, Ticket};
 
-/// Numbers that look random and are the same for the same seed.
+/// A deterministic pseudo-random generator.
 pub(super) struct Dice(pub(super) u64);
 
 impl Dice {
@@ -80,7 +80,7 @@ impl Pair {
         Self::of(&stream(change))
     }
 
-    /// The same for a configuration that a single server would refuse.
+    /// Like `new`, without validating `config` as a standalone server would.
     pub(super) fn of(config: &StreamConfig) -> Self {
         let now = Now::at(1_000 * SECOND);
         let mut pair = Self {
@@ -101,7 +101,7 @@ impl Pair {
         &mut self.replicas[self.leader]
     }
 
-    /// Lets the follower's consumers deliver, and has it report to the leader.
+    /// Runs the follower's consumers and passes its report to the leader.
     fn report(&mut self) {
         let (me, now) = (2 - self.leader as u64, self.now);
         let follower = &mut self.replicas[1 - self.leader];
@@ -120,7 +120,7 @@ impl Pair {
         there.map(|id| (at, id))
     }
 
-    /// Has the replica `at` serve consumer `name`.
+    /// Hands consumer `name` over to replica `at`.
     pub(super) fn hand_over(&mut self, name: &str, at: usize) {
         let now = self.now;
         let replica = self.leader();
@@ -129,7 +129,7 @@ impl Pair {
         }
     }
 
-    /// Proposes what there is to propose.
+    /// Runs consumers and puts all proposals in flight.
     fn pump(&mut self) {
         let now = self.now;
         loop {
@@ -162,7 +162,7 @@ impl Pair {
                 self.outcomes.extend(told);
                 self.outcomes.extend(replica.group.take_completed());
             } else {
-                // A follower's clock is another one.
+                // The follower's clock differs from the leader's.
                 let now = self.now.plus(7 * SECOND);
                 let entry = Committed {
                     index,
@@ -176,9 +176,9 @@ impl Pair {
         true
     }
 
-    /// Takes in the answers to publishers: their reply subject is their payload.
+    /// Collects pub acks, whose reply subject ends in the payload.
     fn hear(&mut self) {
-        // Confirmations of acks stay for the test that waits for them.
+        // Leave ack confirmations for the test that waits for them.
         let sent = self
             .leader()
             .fx
@@ -236,7 +236,7 @@ impl Pair {
         group.propose(command, None);
     }
 
-    /// Pulls, and acknowledges some of what comes.
+    /// Pulls, and acknowledges a random part of the deliveries.
     fn consume(&mut self, name: &str, dice: &mut Dice) {
         let now = self.now;
         let Some((at, id)) = self.serving(name) else {
@@ -256,7 +256,7 @@ impl Pair {
         }
     }
 
-    /// The other replica leads from here on; `kept` of the proposals on their way are committed.
+    /// Makes the other replica the leader. The first `kept` proposals in flight are committed.
     pub(super) fn swap(&mut self, kept: usize) {
         let now = self.now;
         let next = &mut self.replicas[1 - self.leader];
@@ -287,7 +287,7 @@ impl Pair {
         assert_eq!(a.group.digest(), b.group.digest(), "{when}");
     }
 
-    /// Everything acknowledged is in both replicas, as it was published.
+    /// Asserts that both replicas have every acknowledged message unchanged.
     fn keeps_acknowledged(&self) {
         for replica in &self.replicas {
             for (seq, payload) in &self.acknowledged {
@@ -307,7 +307,7 @@ impl Pair {
     }
 }
 
-/// One step of clients, time or administrators.
+/// Runs one random step.
 fn step(pair: &mut Pair, dice: &mut Dice) {
     let subjects = ["s.a", "s.b", "s.c"];
     let at = usize::try_from(dice.below(3)).unwrap();
@@ -418,7 +418,7 @@ fn a_jump_counts_on_the_messages_before_it() {
     assert_eq!(pair.outcomes, [(Ticket(1), Outcome::Purged(1))]);
     pair.agree("after a jump");
     assert!(pair.acknowledged.contains_key(&10), "{:?}", pair.acknowledged);
-    // The same entry once more, as an old leader may have left it, does nothing.
+    // A stale conditional skip, as a former leader may leave in the log, has no effect.
     let stale = Command::counting_on(
         natterjack_store::Seq(1),
         &Command::Skip { last: 50, ts_ns: 0 }.encode(),

@@ -1,4 +1,4 @@
-//! Random commands against a simple model of a stream, with restarts in between: whatever comes, both hold the same.
+//! Compares a stream with a simple model under random commands and restarts.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,6 @@ use proptest::test_runner::{Config, TestRunner};
 use super::{SECOND, World};
 use crate::Command;
 
-/// Steps that may happen to a stream.
 #[derive(Debug, Clone)]
 enum Step {
     Publish {
@@ -65,7 +64,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..60)
 }
 
-/// A message of the model: its subject, and when it ends by itself.
+/// A message in the model: its subject, and when its TTL expires.
 type Kept = (u8, Option<u64>);
 
 #[derive(Debug, Default)]
@@ -136,7 +135,7 @@ fn allow(config: &mut natterjack_jsapi::stream::StreamConfig) {
     config.allow_msg_ttl = true;
 }
 
-/// Does `step` to both.
+/// Applies `step` to the stream and the model.
 fn run(world: &mut World, model: &mut Model, step: &Step) {
     let now = world.now.mono_ns;
     match *step {
@@ -176,7 +175,7 @@ fn run(world: &mut World, model: &mut Model, step: &Step) {
             model.store(subject, Some(now + 30 * SECOND));
         }
         Step::Purge { subject, up_to, keep } => {
-            // One or the other, as the API has it.
+            // The API allows only one of `up_to` and `keep`.
             let (up_to, keep) = if up_to > 0 { (up_to, 0) } else { (0, keep) };
             let (up_to, keep) = (u64::from(up_to), u64::from(keep));
             let filter = subject.map(name).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Consumers that a follower serves: it delivers and hears acknowledgements, the leader has the last word.
+//! Consumers served by a follower, which delivers and receives acks while the leader logs the changes.
 
 use natterjack_jsapi::ack::AckSubject;
 use natterjack_jsapi::stream::Retention;
@@ -7,7 +7,7 @@ use natterjack_store::Seq;
 use super::SECOND;
 use super::replicas::Pair;
 
-/// Pulls at the follower and gives the ack subjects of what came.
+/// Pulls on the serving replica, and returns the ack subjects of the deliveries.
 fn pull(pair: &mut Pair, count: usize) -> Vec<String> {
     let now = pair.now;
     let (at, id) = pair.serving("c").expect("somebody serves it");
@@ -71,7 +71,7 @@ fn a_follower_serves_and_its_acks_remove_messages() {
         "what was finished is gone"
     );
     pair.agree("after acks at the follower");
-    // Back at the leader, only what was not acknowledged comes again.
+    // After the handover back to the leader, only unacknowledged messages are redelivered.
     pair.hand_over("c", 0);
     pair.settle();
     assert_eq!(pair.serving("c").unwrap().0, 0);

@@ -36,7 +36,7 @@ fn sourcing(config: &mut StreamConfig) {
     config.sources = vec![from_origin()];
 }
 
-/// Asks and takes until there is nothing more.
+/// Copies pages from `origin` until it has no more.
 pub(super) fn follow(world: &mut World, origin: &mut World) {
     let key = world.group.upstream_keys().next().unwrap().to_owned();
     for _ in 0..100 {
@@ -104,7 +104,7 @@ fn sources_go_on_where_they_were() {
         if checkpoint {
             world.checkpoint();
         }
-        // Nothing of the origin may be needed to know how far it was followed.
+        // The source position must survive without any copied message.
         world.command(Command::Purge {
             filter: "s.a".into(),
             up_to: 0,
@@ -163,7 +163,7 @@ fn sources_drop_duplicates() {
         payloads(&mut world),
         shown(&[(1, "3 was here"), (2, "1"), (3, "2"), (4, "4")])
     );
-    // Messages that were passed over are dealt with as well, and the origin may free them.
+    // Skipped duplicates count as copied, so the origin may remove them.
     let key = world.group.upstream_keys().next().unwrap().to_owned();
     assert_eq!(world.group.followed(&key), Some((4, 4)));
     origin.publish_with("s.a", "4 again", &[("Nats-Msg-Id", "5")]);
@@ -197,7 +197,7 @@ fn a_work_queue_is_copied_by_a_durable_consumer() {
     origin.group.consumers().on_interest(id, origin.now, true);
     origin.settle();
     assert_eq!(origin.take_deliveries().len(), 4);
-    // Nothing comes again by itself; after a while of silence it asks what is safe, and the answer lets messages go.
+    // Nothing is redelivered. When idle, the consumer sends a flow control request, whose reply releases messages.
     origin.pass(SECOND);
     assert!(origin.take_deliveries().is_empty());
     let (_, told) = origin.fx.sent.last().cloned().unwrap();
@@ -209,7 +209,7 @@ fn a_work_queue_is_copied_by_a_durable_consumer() {
         .on_flow_reply(id, now, subject, block, &mut origin.fx);
     origin.settle();
     assert_eq!(payloads(&mut origin), shown(&[(4, "4")]));
-    // A consumer that comes back is delivered to at its new place, with its new filter.
+    // On a reconnect, the consumer gets the new deliver subject and filter.
     let mut config = ConsumerConfig {
         deliver_subject: "there".into(),
         filter_subject: "s.a".into(),
@@ -224,7 +224,7 @@ fn a_work_queue_is_copied_by_a_durable_consumer() {
         ),
         ("there", "s.a", AckPolicy::FlowControl)
     );
-    // An origin that keeps everything has one for each time it is asked.
+    // An origin with limits retention creates an ephemeral consumer per request.
     let mut keeps = World::new(|_| {});
     let mut config = asked;
     assert_eq!(keeps.group.fit_copier(&mut config, "rest"), None);

@@ -1,4 +1,4 @@
-//! Messages with rules of their own: counters, atomic batches, replacements, times to live and the markers they leave.
+//! Special messages: counters, batches, rollups, TTLs, delete markers and schedules.
 
 use natterjack_store::Seq;
 

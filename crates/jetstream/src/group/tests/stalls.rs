@@ -1,4 +1,5 @@
-//! Ways in which consumers of other servers came to a stand, counted wrong, or held messages for ever; each by name.
+//! Regression tests for known ways in which consumers of other servers stalled, miscounted, or retained messages
+//! forever.
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::consumer::{AckPolicy, ConsumerConfig, DeliverPolicy};
@@ -232,7 +233,7 @@ fn messages_removed_before_a_restart_are_not_pending() {
     let id = world.consumer("c", |_| {});
     assert_eq!(world.pull(id, "3"), ["1", "2", "3"]);
     world.pass(SECOND);
-    // The removal is on disk; that the consumer heard of it is not.
+    // The removal is logged, but the resulting consumer change is not.
     world
         .group
         .propose(Command::Delete { seq: 2, erase: false }, None);
@@ -247,7 +248,7 @@ fn the_cursor_is_not_past_the_stream_after_lost_deliveries() {
     let mut world = filled(3);
     let id = world.consumer("c", |_| {});
     world.group.on_pull(id, world.now, b"in", b"2", &mut world.fx);
-    // Delivered, and the power goes before anything is written.
+    // Deliver, then restart before the deliveries are logged.
     while world.group.run(world.now, &mut world.fx, 10) {}
     assert_eq!(world.take_deliveries(), ["1", "2"]);
     let mut world = world.restart(|c| c.allow_rollup_hdrs = true);
@@ -299,7 +300,7 @@ fn messages_of_a_deleted_consumer_leave_after_a_crash() {
     world.publish("s.x", "1");
     assert_eq!(world.pull(done, "1"), ["1"]);
     world.ack(done, "$JS.ACK.S.b.1.1.1.0.0", "+ACK");
-    // The deletion is on disk, what follows from it is not.
+    // The deletion is logged, but the resulting removals are not.
     world.group.propose(Command::ConsumerDelete { id: gone }, None);
     world.settle_one();
     let mut world = world.restart(|c| c.retention = Retention::Interest);

@@ -1,4 +1,4 @@
-//! Output of consumers beside messages: advisories, flow control requests, subjects of the second form.
+//! Consumer output other than messages: advisories, flow control requests and v2 subjects.
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::ack::AckSubject;
@@ -136,7 +136,7 @@ fn pins_and_unpins_have_advisories() {
     });
     assert_eq!(world.pull(id, r#"{"group":"g"}"#), ["1"]);
     assert_eq!(told(&mut world), ["ADVISORY.CONSUMER.PINNED.S.c"]);
-    // Requests of others do not put off the end of the pin.
+    // Requests from other clients do not extend the pin.
     world.pass(SECOND / 2);
     world.pull(id, r#"{"group":"g","expires":9000000000}"#);
     assert!(told(&mut world).is_empty());

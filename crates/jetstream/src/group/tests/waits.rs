@@ -1,4 +1,4 @@
-//! Reasons why a consumer waits: acknowledgements, the end of a pause, its rate, the times at which messages were recorded.
+//! Delayed deliveries: ack waits, pauses, rate limits and replay at original speed.
 
 use natterjack_jsapi::consumer::{ConsumerConfig, PriorityPolicy, ReplayPolicy};
 use natterjack_jsapi::{GoTime, Nanos};
@@ -146,7 +146,7 @@ fn a_request_that_does_not_wait_does_not_wait_to_be_eligible() {
             .is_empty()
     );
     assert_eq!(world.status("in").as_deref(), none);
-    // With time to wait it ends once it was served.
+    // With an expiry, the request ends once it has been served.
     let timed = r#"{"group":"g","min_pending":2,"no_wait":true,"batch":2,"expires":5000000000}"#;
     assert_eq!(world.pull(id, timed), ["1"]);
     assert_eq!(world.status("in").as_deref(), none);

@@ -1,10 +1,10 @@
-//! How much work a message makes: counted in consumers looked at, never in time.
+//! The cost of a message, measured in consumer visits rather than time.
 
 use natterjack_jsapi::consumer::ConsumerConfig;
 
 use super::{SECOND, World};
 
-/// Adds consumers that no message of the tests is for, without the log, which would sync for each.
+/// Adds consumers that match no test message. Bypasses the log, which would sync for each.
 fn bystanders(world: &mut World, count: u32) {
     for n in 0..count {
         let config = ConsumerConfig {
@@ -19,8 +19,8 @@ fn bystanders(world: &mut World, count: u32) {
     }
 }
 
-/// Consumers looked at while a message is published, delivered, acknowledged and removed, and nothing else happens for a
-/// while, beside so many that have nothing to do with it.
+/// Counts consumer visits for a publish with delivery, an ack, a removal and an idle second, next to `count` unrelated
+/// consumers.
 fn looks(count: u32) -> [u64; 4] {
     let mut world = World::new(|_| {});
     let id = world.consumer("c", |c| c.filter_subject = "s.mine".into());

@@ -1,7 +1,9 @@
-//! Configurations of the durable consumers of streams with one replica, which outlive the disk of that replica.
+//! Records the configurations of the durable consumers of R1 streams, so that they survive the loss of the replica's
+//! disk.
 //!
-//! Entries and snapshots store them as the tombstone of a consumer of group 0, which earlier versions skip since no stream has that
-//! group. Its text is the real group, then a line for each consumer: the name, and unless it was deleted a blank and the JSON.
+//! Entries and snapshots store them as a consumer tombstone of group 0, which earlier versions ignore since no stream
+//! has that group. The tombstone's text is the real group id, then one line per consumer: the name and, unless it was
+//! deleted, a space and the JSON.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +27,7 @@ pub(super) fn as_tombstone(group: u64, changes: &[(String, Option<String>)]) -> 
     }
 }
 
-/// The entry that a stored tombstone stands for.
+/// Decodes a stored tombstone, which is either a real one or an [`Entry::Durables`].
 pub(super) fn entry(group: u64, text: String) -> Option<Entry> {
     if group != NO_GROUP {
         return Some(Entry::Doom {

@@ -1,4 +1,4 @@
-//! Entries of the meta group's log, and their bytes.
+//! Entries of the meta group's log, and their encoding.
 
 use std::collections::BTreeSet;
 
@@ -14,77 +14,78 @@ use crate::consumer::{put, put_bytes, take, take_bytes};
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Entry {
-    /// A stream is made. Void when its account has one of that name.
+    /// Creates a stream. Void if the account already has one of that name.
     Create(Box<Assigned>),
-    /// A stream gets another configuration. Void unless it still has the version `seen`.
+    /// Updates a stream's configuration. Void unless its version is still `seen`.
     Configure {
-        /// Its group.
+        /// The stream's group id.
         group: u64,
-        /// The version that was looked at.
+        /// The version that the update is based on.
         seen: u64,
-        /// The new one.
+        /// The new configuration.
         config: Box<StreamConfig>,
     },
-    /// A stream is held by other servers from here on.
+    /// Assigns a stream to other servers.
     Place {
-        /// Its group.
+        /// The stream's group id.
         group: u64,
-        /// The servers.
+        /// The new servers.
         members: BTreeSet<u64>,
-        /// Which is to lead.
+        /// The preferred leader.
         preferred: u64,
     },
-    /// A stream gets back the servers and copies it had before its last move. Void when it was not moved.
+    /// Cancels a stream's last move, restoring its servers and replica count. Void if it was not moved.
     Return {
-        /// Its group.
+        /// The stream's group id.
         group: u64,
     },
-    /// A stream goes.
+    /// Deletes a stream.
     Delete {
-        /// Its group.
+        /// The stream's group id.
         group: u64,
     },
-    /// A consumer is deleted while its stream has no leader; the next leader carries that out.
+    /// Records a tombstone for a consumer that is deleted while its stream has no leader. The next leader applies it.
     Doom {
-        /// Group of its stream.
+        /// The stream's group id.
         group: u64,
-        /// Its name.
+        /// Consumer name.
         consumer: String,
     },
-    /// A stream's leader has deleted the consumers that entries up to `upto` doomed.
+    /// Clears the tombstones that the stream's leader has applied.
     Bury {
-        /// Its group.
+        /// The stream's group id.
         group: u64,
-        /// The last of these entries.
+        /// Index of the last applied tombstone.
         upto: u64,
     },
-    /// A template is made.
+    /// Creates a template.
     CreateTemplate(Box<TemplateOf>),
-    /// A template goes; its streams go one by one.
+    /// Deletes a template. Its streams are deleted by separate entries.
     DeleteTemplate {
-        /// Its account.
+        /// Account name.
         account: String,
-        /// Its name.
+        /// Template name.
         name: String,
     },
-    /// A stream of which no server has a copy gets a new group, so that a copy that turns up later is never mixed with it.
+    /// Assigns a new group id to a stream that has lost all replicas, so that a replica that reappears is never mixed
+    /// with the new ones.
     #[doc(hidden)]
     Recreate {
-        /// Its old group.
+        /// The old group id.
         group: u64,
         /// Void unless this is still [`Assigned::placed`].
         placed: u64,
-        /// Its servers.
+        /// The new servers.
         members: BTreeSet<u64>,
-        /// The one that forms the group.
+        /// The server that bootstraps the group.
         preferred: u64,
     },
-    /// Durable consumers of a stream with one replica have changed.
+    /// Records changes of the durable consumers of an R1 stream.
     #[doc(hidden)]
     Durables {
-        /// Its group.
+        /// The stream's group id.
         group: u64,
-        /// Names with their configurations as JSON; none for a deleted consumer.
+        /// Consumer names with their configurations as JSON; `None` for a deleted consumer.
         changes: Vec<(String, Option<String>)>,
     },
 }
@@ -99,7 +100,7 @@ pub enum Applied {
 }
 
 impl Entry {
-    /// The group it changes, if there is one already.
+    /// The existing group that the entry changes, if any.
     #[must_use]
     pub const fn group(&self) -> Option<u64> {
         match self {
@@ -115,7 +116,7 @@ impl Entry {
         }
     }
 
-    /// The entry as bytes.
+    /// Encodes the entry.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = vec![VERSION];
@@ -182,7 +183,7 @@ impl Entry {
         Bytes::from(out)
     }
 
-    /// The entry in `bytes`, if they are one.
+    /// Decodes an entry; `None` if it is malformed or unknown.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (head, mut rest) = bytes.split_first_chunk::<2>()?;

@@ -1,5 +1,5 @@
-//! Checks of a stream's plain fields: names, limits, windows, and which features go together. Corrects what nats-server
-//! corrects.
+//! Validates a stream's simple fields: names, limits, windows and feature combinations. Corrects the values that
+//! nats-server corrects.
 
 use natterjack_jsapi::go_time::Nanos;
 use natterjack_jsapi::stream::{Discard, PersistMode, Retention, Storage, StreamConfig};
@@ -8,7 +8,7 @@ use natterjack_jsapi::{ApiError, errors};
 use super::{Context, invalid, is_asset_name};
 use crate::limits;
 
-/// Name, description and metadata.
+/// Checks the name, description and metadata.
 pub(super) fn names(config: &StreamConfig) -> Result<(), ApiError> {
     if !is_asset_name(&config.name) {
         return Err(invalid(
@@ -37,7 +37,7 @@ pub(super) fn names(config: &StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// A limit of which everything but a positive number means "none".
+/// Normalizes a limit: anything but a positive number becomes -1 (unlimited).
 fn unlimited(value: i64, name: &str, context: &Context<'_>) -> Result<i64, ApiError> {
     if value < -1 {
         context.correct(&format!("{name} must be set to -1"))?;
@@ -45,7 +45,7 @@ fn unlimited(value: i64, name: &str, context: &Context<'_>) -> Result<i64, ApiEr
     Ok(if value <= 0 { -1 } else { value })
 }
 
-/// Replicas and the limits on number and size.
+/// Checks the replica count and the count and size limits.
 pub(super) fn limits(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     if config.num_replicas == 0 {
         config.num_replicas = 1;
@@ -66,7 +66,7 @@ pub(super) fn limits(config: &mut StreamConfig, context: &Context<'_>) -> Result
     Ok(())
 }
 
-/// Greatest age and duplicate window.
+/// Checks `max_age` and `duplicate_window`.
 pub(super) fn windows(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     let age = config.max_age.0;
     if age < 0 {
@@ -111,7 +111,7 @@ fn default_window(age: i64, server: i64, context: &Context<'_>) -> Result<i64, A
     Ok(window)
 }
 
-/// Which features exclude or need each other.
+/// Checks features that exclude or require each other.
 pub(super) fn features(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     if config.deny_purge && config.allow_rollup_hdrs {
         return Err(invalid("roll-ups require the purge permission"));
@@ -161,7 +161,7 @@ fn discard_per_subject(config: &StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Rollup headers are allowed because something needs them; purging must then be possible.
+/// Enables rollups for a feature that needs them. Rollups require purge permission.
 fn allow_rollup(config: &mut StreamConfig) {
     config.allow_rollup_hdrs = true;
     config.deny_purge = false;

@@ -1,5 +1,5 @@
-//! Is this configuration one a stream may have? Defaults, checks and refusals of STREAM.CREATE and STREAM.UPDATE in the
-//! peer's order and words (stream.go `checkStreamCfg`, `configUpdateCheck`). Decides only; keeps and changes nothing.
+//! Validates a stream's configuration for STREAM.CREATE and STREAM.UPDATE and fills in defaults, with nats-server's
+//! order of checks and error texts (stream.go `checkStreamCfg`, `configUpdateCheck`). Has no side effects.
 
 mod fields;
 mod origins;
@@ -16,17 +16,17 @@ use crate::environment::Environment;
 
 pub use update::check_update;
 
-/// The other streams of the account, as far as a configuration refers to them.
+/// Read access to the account's streams, for validation.
 pub trait Streams: Sync {
     /// The configuration of the stream called `name`.
     fn config(&self, name: &str) -> Option<&StreamConfig>;
-    /// Whether a stream other than `except` keeps a subject that one of `subjects` could name.
+    /// Whether the subjects of a stream other than `except` overlap with `subjects`.
     fn overlaps(&self, subjects: &[String], except: &str) -> bool;
-    /// All of them.
+    /// The configurations of all streams.
     fn all(&self) -> Vec<&StreamConfig>;
 }
 
-/// No other streams.
+/// An account without streams.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Alone;
 
@@ -44,14 +44,14 @@ impl Streams for Alone {
     }
 }
 
-/// Facts that a check needs beside the configuration itself.
+/// Inputs for validation besides the configuration itself.
 #[derive(Clone, Copy)]
 pub struct Context<'a> {
     /// Server and account.
     pub environment: &'a Environment,
     /// The account's streams.
     pub streams: &'a dyn Streams,
-    /// Refuse what would be corrected silently.
+    /// Reject invalid values instead of correcting them.
     pub pedantic: bool,
 }
 
@@ -64,7 +64,7 @@ impl std::fmt::Debug for Context<'_> {
 }
 
 impl Context<'_> {
-    /// Corrects silently, or refuses with `text` when pedantic.
+    /// Allows a silent correction, or returns an error with `text` in pedantic mode.
     fn correct(&self, text: &str) -> Result<(), ApiError> {
         if self.pedantic {
             Err(errors::pedantic(text))
@@ -74,7 +74,7 @@ impl Context<'_> {
     }
 }
 
-/// E10052 with a text.
+/// Builds error 10052, invalid stream configuration.
 pub(crate) fn invalid(text: impl std::fmt::Display) -> ApiError {
     errors::stream_invalid_config(text)
 }
@@ -106,7 +106,7 @@ pub fn check(config: &StreamConfig, context: &Context<'_>) -> Result<StreamConfi
     Ok(config)
 }
 
-/// The account's rules on `max_bytes`, where it has any for streams of so many copies.
+/// Checks `max_bytes` against the account's limits for the stream's tier, if there are any.
 fn bytes_limits(config: &StreamConfig, environment: &Environment) -> Result<(), ApiError> {
     let Ok(limits) = environment.allowances.limits(config.num_replicas) else {
         return Ok(());
@@ -130,15 +130,15 @@ fn bytes_limits(config: &StreamConfig, environment: &Environment) -> Result<(), 
 pub enum Create {
     /// A stream of this name exists and is configured the same.
     Existing,
-    /// A stream is made with this configuration, in its stored form.
+    /// The stream is new; this is its configuration in stored form.
     New(StreamConfig),
 }
 
 /// Checks a create request for the stream called `name` in its subject (jetstream_api.go `jsStreamCreateRequest`).
-/// Whether there is room for it is not looked at here, only whether the account may have one stream more.
+/// Checks the account's stream count, but not its storage.
 ///
 /// # Errors
-/// The first refusal, in nats-server's order.
+/// The first error, in nats-server's order.
 pub fn check_create(name: &str, request: &StreamRequest, context: &Context<'_>) -> Result<Create, ApiError> {
     check_create_with(name, request, context, |_| Ok(()))
 }
@@ -230,13 +230,13 @@ pub fn check_restore(
     Ok(config)
 }
 
-/// Notes the API level the configuration needs: the stored form.
+/// Converts a configuration to its stored form, by recording the required API level in its metadata.
 pub fn store_level(config: &mut StreamConfig) {
     let level = versioning::stream_level(config);
     versioning::set_stored(&mut config.metadata, level);
 }
 
-/// The configuration as it is shown: with the answering server's version beside the level it needs.
+/// Returns the configuration as the API shows it, with this server's version next to the required API level.
 #[must_use]
 pub fn shown(config: &StreamConfig) -> StreamConfig {
     let mut shown = config.clone();
@@ -244,7 +244,7 @@ pub fn shown(config: &StreamConfig) -> StreamConfig {
     shown
 }
 
-/// Whether two configurations are the same but for the keys that versioning adds.
+/// Whether two configurations are equal, ignoring versioning metadata.
 #[must_use]
 pub fn same(a: &StreamConfig, b: &StreamConfig) -> bool {
     let bare = |config: &StreamConfig| {

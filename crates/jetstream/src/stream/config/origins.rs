@@ -1,4 +1,4 @@
-//! Checks of where a stream copies from: its mirror or its sources, how they are reached, and that nothing goes in circles.
+//! Validates a stream's mirror or sources, including external prefixes and cycles.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -11,7 +11,7 @@ use natterjack_subject::{collides, is_literal, is_valid_publish, is_valid_subjec
 use super::subjects::check_mapping;
 use super::{Context, invalid, is_asset_name};
 
-/// Facts about external origins and known local ones for the checks that come after all of them.
+/// Local origins and external prefixes, collected for the checks that run after all sources.
 #[derive(Default)]
 struct Seen<'a> {
     /// Local origins, each once.
@@ -40,7 +40,7 @@ impl<'a> Seen<'a> {
     }
 }
 
-/// Mirror, sources, prefixes, cycles.
+/// Checks the mirror, the sources, their prefixes and cycles.
 pub(super) fn check(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     let mut seen = Seen::default();
     if let Some(mirror) = config.mirror.clone() {
@@ -76,7 +76,7 @@ fn exclusions(config: &StreamConfig) -> Result<(), ApiError> {
         .map_or(Ok(()), |(_, error)| Err(error))
 }
 
-/// Whether the durable consumer an origin was given names one, and nothing contradicts it.
+/// Whether a preconfigured consumer, if any, is valid and not combined with a start or filter.
 fn consumer_fits(source: &StreamSource) -> bool {
     source.consumer.as_ref().is_none_or(|consumer| {
         let deliver = consumer.deliver_subject.as_bytes();
@@ -197,7 +197,7 @@ fn source_filters(source: &StreamSource) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Deliveries and API calls under a prefix must not come back to the streams or the API of this account.
+/// Checks that external deliver and API prefixes do not overlap with this account's streams or API.
 fn prefixes(seen: &Seen<'_>) -> Result<(), ApiError> {
     // A subject with a prefix is longer than without: only one that ends in `>` can match both.
     let all = seen.origins.iter().flat_map(|origin| &origin.subjects);
@@ -227,7 +227,7 @@ fn prefixes(seen: &Seen<'_>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether an origin is a stream of this account: it is not said to be elsewhere, or is reached by this server's own domain.
+/// Whether an origin is in this account: it is not external, or its API prefix is this server's own domain.
 fn is_local(source: &StreamSource, context: &Context<'_>) -> bool {
     let domain = &context.environment.domain;
     source
@@ -236,7 +236,7 @@ fn is_local(source: &StreamSource, context: &Context<'_>) -> bool {
         .is_none_or(|external| crate::source::is_own_api(&external.api, domain))
 }
 
-/// Follows local sources and mirrors back to where they come from; coming back here is refused.
+/// Rejects cycles among local sources and mirrors, by a breadth-first search.
 fn cycles(config: &StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     let mut visited: HashSet<&str> = HashSet::new();
     let mut queued: HashSet<&str> = HashSet::new();
@@ -246,7 +246,7 @@ fn cycles(config: &StreamConfig, context: &Context<'_>) -> Result<(), ApiError> 
         let mut own = None;
         for source in at.sources.iter().filter(|s| is_local(s, context)) {
             if visited.contains(source.name.as_str()) {
-                // Messages of its filter could stand in the stream by its own subjects.
+                // The cycle is real only if the filter overlaps with the stream's own subjects.
                 let own =
                     own.get_or_insert_with(|| SubjectIndex::of(at.subjects.iter().map(String::as_bytes)));
                 let filter = &source.filter_subject;
@@ -254,7 +254,7 @@ fn cycles(config: &StreamConfig, context: &Context<'_>) -> Result<(), ApiError> 
                     return Err(invalid("detected cycle"));
                 }
             } else if queued.insert(&source.name) {
-                // Each stream is looked at once, however many ways lead to it.
+                // Visit each stream once, however many paths lead to it.
                 waiting.extend(context.streams.config(&source.name));
             }
         }

@@ -1,4 +1,4 @@
-//! Checks of the subjects a stream keeps, and of what it renames and republishes.
+//! Validates a stream's subjects, subject transform and republish settings.
 
 use natterjack_jsapi::json::quoted;
 use natterjack_jsapi::stream::{StreamConfig, SubjectTransform};
@@ -9,7 +9,7 @@ use natterjack_subject::{collides, is_subset, is_valid_subject};
 
 use super::{Context, invalid};
 
-/// Subject spaces of the API that a stream with acknowledgements may not keep: its own acks would come back to it.
+/// API subjects that only a `no_ack` stream may capture; otherwise it would capture its own acks.
 const API_SPACES: [&[u8]; 3] = [b"$JS.>", b"$JSC.>", b"$NRG.>"];
 
 /// Fills in the default subject and checks the list.
@@ -38,7 +38,7 @@ pub(super) fn check(config: &mut StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Keeping everything, or what belongs to the server itself.
+/// Checks the rules for capturing `>` and the server's own API subjects.
 fn reserved(config: &StreamConfig, subject: &str) -> Result<(), ApiError> {
     let subject = subject.as_bytes();
     if subject == b">" {
@@ -81,7 +81,7 @@ pub(super) fn check_mapping(transform: &SubjectTransform) -> Result<(), Transfor
     Transform::new(&transform.src, &transform.dest).map(drop)
 }
 
-/// The stream's own transform and its republishing.
+/// Checks the stream's subject transform and republish settings.
 pub(super) fn transforms(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), ApiError> {
     if let Some(transform) = &config.subject_transform {
         if !transform.src.is_empty() && !is_valid_subject(transform.src.as_bytes()) {
@@ -103,8 +103,8 @@ fn republish(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), Api
         context.correct("republish source can not be empty")?;
         republish.src = ">".to_owned();
     }
-    // Everything to everything would be a circle, unless the stream's own transform gives all it keeps new names: then
-    // those are what is published.
+    // Republishing `>` to `>` would be a cycle, unless the stream's transform renames all its subjects. Then the
+    // transformed subjects are republished.
     if republish.src == ">"
         && republish.dest == ">"
         && let Some(transform) = &config.subject_transform
@@ -124,7 +124,7 @@ fn republish(config: &mut StreamConfig, context: &Context<'_>) -> Result<(), Api
             "stream configuration for republish destination forms a cycle",
         ));
     }
-    // An empty destination is taken and means none, as in nats-server.
+    // As in nats-server, an empty destination is accepted and disables republishing.
     if !republish.dest.is_empty() && Transform::new(&republish.src, &republish.dest).is_err() {
         return Err(invalid(format_args!(
             "stream configuration for republish with transform from '{}' to '{}' not valid",

@@ -1,4 +1,4 @@
-//! The recorded answers of nats-server, and what does not fit a transcript.
+//! Replays recorded answers of nats-server, and tests cases that do not fit a transcript.
 
 use std::collections::BTreeMap;
 

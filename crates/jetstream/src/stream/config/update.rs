@@ -22,7 +22,7 @@ pub fn check_update(
         return Err(errors::STREAM_MISMATCH);
     }
     let old = old.ok_or(errors::STREAM_NOT_FOUND)?;
-    // The corrected request is checked once more, as by nats-server: one correction may go against another rule.
+    // Like nats-server, validate the corrected request again: a correction may violate another rule.
     let mut config = check(&config, context)?;
     if config.num_replicas > 1 && !context.environment.clustered {
         return Err(errors::STREAM_REPLICAS_NOT_SUPPORTED);
@@ -43,7 +43,7 @@ pub fn check_update(
     Ok(config)
 }
 
-/// Refuses changes of fixed fields.
+/// Rejects changes of immutable fields.
 fn fixed(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
     if new.storage != old.storage {
         return Err(invalid("stream configuration update can not change storage type"));
@@ -57,7 +57,7 @@ fn fixed(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Refuses changes that can only be made in one direction.
+/// Rejects changes that would undo an irreversible setting.
 fn one_way(old: &StreamConfig, new: &StreamConfig) -> Result<(), ApiError> {
     if old.sealed && !new.sealed {
         return Err(invalid(

@@ -1,4 +1,4 @@
-//! Invariants that hold when nothing is on its way.
+//! Invariants that hold when nothing is in flight.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use natterjack_jsapi::consumer::{AckPolicy, ConsumerInfo};
 use super::seen::{Live, Model};
 use crate::consumer::Consumer;
 
-/// A consumer's own account, beside the model.
+/// The state that a consumer reports, for comparison with the model.
 pub(super) struct Said<'a> {
     pub(super) consumer: &'a Consumer,
     pub(super) info: ConsumerInfo,
@@ -31,7 +31,7 @@ fn equal<T: PartialEq + std::fmt::Debug>(what: &str, ours: &T, model: &T) -> Res
     }
 }
 
-/// Compares a consumer at rest with its model.
+/// Compares an idle consumer with its model.
 pub(super) fn at_rest(model: &mut Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
     let cursor = said.cursor();
     if cursor < model.next {
@@ -81,7 +81,8 @@ fn floor(model: &Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
     Ok(())
 }
 
-/// After a crash: nothing that was answered comes back, nothing that waited is lost. The model then follows what is left.
+/// Checks that a crash undid no confirmed ack and lost no pending message, then updates the model to the recovered
+/// state.
 pub(super) fn after_crash(model: &mut Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
     let (pending, cursor) = (said.pending(), said.cursor());
     let listed: BTreeSet<u64> = said.consumer.last_list.seqs.iter().copied().collect();

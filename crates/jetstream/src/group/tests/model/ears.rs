@@ -1,4 +1,4 @@
-//! Collects the group's output, as those outside hear it.
+//! Records the group's output as clients see it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,12 +15,11 @@ pub(super) enum Out {
     Answered(usize, u64),
 }
 
-/// Hears what the group sends.
 #[derive(Debug, Default)]
 pub(super) struct Ears {
     pub(super) out: VecDeque<Out>,
     pub(super) deaf: BTreeSet<usize>,
-    /// Publishes that were refused.
+    /// Number of rejected publishes.
     refused: usize,
     seed: u64,
 }
@@ -29,7 +28,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// The number behind the first dot.
+/// Parses the second token of `subject` as a consumer index.
 fn index(subject: &[u8]) -> usize {
     text(subject)
         .split('.')

@@ -1,5 +1,5 @@
-//! Consumers against a model: random schedules of what clients, administrators, time and crashes do. The model knows only
-//! what was seen from outside; after each step it is compared with what the consumers say of themselves.
+//! Model-based test of consumers: random schedules of client and admin operations, time and crashes. The model uses
+//! only externally visible output, and is compared with the consumers' reported state after each step.
 
 mod check;
 mod ears;

@@ -1,4 +1,4 @@
-//! A group with a disk, driven by steps: what the server's owner task does, one thing at a time.
+//! Drives a group with a store one step at a time, as the server's stream task does.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, mpsc};
@@ -34,7 +34,7 @@ pub(super) struct Rig {
     pub(super) held: Option<VecDeque<(LogIndex, EntryBody)>>,
     pub(super) models: Vec<Option<Model>>,
     pub(super) live: Live,
-    /// The first thing that was not as it must be.
+    /// The first violated invariant.
     pub(super) wrong: Option<String>,
 }
 
@@ -47,7 +47,7 @@ pub(super) fn open(folder: &TempDir) -> Store {
     Store::open(Arc::new(OsDisk), folder.path(), &options).unwrap()
 }
 
-/// A folder in memory where there is such a place: nothing here asks what a disk keeps when the power goes.
+/// Creates a temporary directory, in memory if possible: these tests do not depend on real durability.
 fn folder() -> TempDir {
     tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
@@ -135,7 +135,7 @@ impl Rig {
         self.settle();
     }
 
-    /// Where a new consumer has to start, from what is in the stream.
+    /// Builds the model of a new consumer, computing its start from the stream's content.
     fn starting(&self, id: u32, config: ConsumerConfig) -> Model {
         let filters = crate::consumer::filter_set(&config);
         let matching = |(s, subject): (&u64, &String)| filters.matches(subject.as_bytes()).then_some(*s);
@@ -159,7 +159,7 @@ impl Rig {
         Model::new(id, config, next, listed)
     }
 
-    /// Takes what is proposed, writes it, and says it is durable unless held back.
+    /// Writes all proposals, and commits them unless commits are deferred.
     pub(super) fn settle(&mut self) {
         loop {
             while self.group.run(self.now, &mut self.fx, 1000) {}
@@ -210,7 +210,7 @@ impl Rig {
         self.settle();
     }
 
-    /// Notes the current content of the stream.
+    /// Reloads `live` from the store.
     pub(super) fn look(&mut self) {
         self.live.clear();
         let (all, mut from) = (FilterSet::all(), Seq(1));
@@ -220,7 +220,7 @@ impl Rig {
         }
     }
 
-    /// Tells the models what came out.
+    /// Feeds the recorded output to the models.
     fn hear(&mut self) {
         while let Some(out) = self.fx.out.pop_front() {
             let heard = match out {
@@ -256,7 +256,7 @@ impl Rig {
         }
     }
 
-    /// Lets time enough pass that everything is written down.
+    /// Advances time until all changes are logged.
     pub(super) fn rest(&mut self) {
         self.release();
         for _ in 0..9 {

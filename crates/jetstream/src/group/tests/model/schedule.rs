@@ -1,4 +1,4 @@
-//! Steps of a schedule, and how often each happens.
+//! Generates random schedules of weighted steps.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::consumer::config;
 
-/// One thing that happens. Numbers pick among what is there.
+/// One step of a schedule. Numbers are indexes into the existing subjects, consumers or messages.
 #[derive(Debug, Clone)]
 pub(super) enum Step {
     Publish {
@@ -59,17 +59,17 @@ pub(super) enum Step {
     Remove {
         consumer: usize,
     },
-    /// Entries are written but not reported durable until this is taken back.
+    /// While on, entries are written but not reported as committed.
     Hold {
         on: bool,
     },
     Checkpoint,
     Restart,
-    /// Loses everything that nobody waits for: deliveries that were not written down.
+    /// Restarts, losing the deliveries that were not logged.
     Crash,
 }
 
-/// A stream, its consumers and what happens to them.
+/// A stream, its consumers and the steps to run.
 #[derive(Clone)]
 pub(super) struct Schedule {
     pub(super) stream: StreamConfig,

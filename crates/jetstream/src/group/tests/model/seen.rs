@@ -1,4 +1,4 @@
-//! Observations of one consumer, and their consequences.
+//! The reference model of one consumer, updated from its observed output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,18 +25,18 @@ pub(super) struct Model {
     pub(super) id: u32,
     pub(super) config: ConsumerConfig,
     pub(super) filters: FilterSet,
-    /// Everything behind this was looked at.
+    /// The next sequence to consider.
     pub(super) next: u64,
-    /// `last_per_subject`: what is to come before `next`.
+    /// `last_per_subject`: undelivered sequences before `next`.
     pub(super) listed: BTreeSet<u64>,
     pub(super) last_cseq: u64,
     pub(super) counts: BTreeMap<u64, u64>,
     pub(super) pending: BTreeSet<u64>,
-    /// Acknowledged or given up; with what was passed over, never to come again.
+    /// Acknowledged, terminated or skipped messages, which must never be delivered again.
     pub(super) done: BTreeSet<u64>,
-    /// Messages whose sender has an ack.
+    /// Messages whose ack was confirmed.
     pub(super) answered: BTreeSet<u64>,
-    /// Delivered as often as allowed.
+    /// Messages at `max_deliver`.
     pub(super) exceeded: BTreeSet<u64>,
     pub(super) deliveries: Vec<Seen>,
 }
@@ -63,14 +63,14 @@ impl Model {
         self.filters.matches(subject.as_bytes())
     }
 
-    /// Whether a message that leaves would be missed.
+    /// Whether retention must keep the message for this consumer.
     pub(super) fn needs(&self, sseq: u64, subject: &str) -> bool {
         let coming = sseq >= self.next || self.listed.contains(&sseq);
         let held = self.pending.contains(&sseq) || self.exceeded.contains(&sseq);
         self.wants(subject) && (coming || held)
     }
 
-    /// Messages it has still to be given for the first time.
+    /// Number of messages that await their first delivery.
     pub(super) fn to_come(&self, live: &Live) -> usize {
         let ahead = live.range(self.next..).filter(|(_, s)| self.wants(s)).count();
         ahead
@@ -81,7 +81,7 @@ impl Model {
                 .count()
     }
 
-    /// A message came.
+    /// Checks and records a delivery.
     pub(super) fn delivered(&mut self, seen: Seen, live: &Live) -> Result<(), String> {
         let Seen {
             sseq, cseq, count, ..
@@ -145,7 +145,7 @@ impl Model {
         Ok(())
     }
 
-    /// An acknowledgement is on its way: of which messages.
+    /// Records that an ack was sent. Returns the messages that it covers.
     pub(super) fn acked(&mut self, sseq: u64) -> Vec<u64> {
         let released: Vec<u64> = match self.config.ack_policy {
             AckPolicy::None => Vec::new(),
@@ -166,7 +166,7 @@ impl Model {
         released
     }
 
-    /// It was given up: delivered as often as allowed.
+    /// Checks and records a `MAX_DELIVERIES` advisory.
     pub(super) fn gave_up(&mut self, sseq: u64) -> Result<(), String> {
         let count = self.counts.get(&sseq).copied().unwrap_or(0);
         if !self.pending.remove(&sseq) || count.cast_signed() != self.config.max_deliver {
@@ -176,7 +176,7 @@ impl Model {
         Ok(())
     }
 
-    /// Notes that the server has confirmed an acknowledgement as durable.
+    /// Records that the server has confirmed an ack as durable.
     pub(super) fn told(&mut self, sseq: u64) {
         if self.config.ack_policy == AckPolicy::All {
             self.answered.extend(self.done.range(..=sseq));
@@ -185,7 +185,7 @@ impl Model {
         }
     }
 
-    /// It starts over.
+    /// Applies a reset to `next`.
     pub(super) fn reset(&mut self, next: u64) {
         self.next = next;
         self.last_cseq = 0;
@@ -198,7 +198,7 @@ impl Model {
         self.answered = self.answered.range(..next).copied().collect();
     }
 
-    /// Other filters: what was passed over stays so.
+    /// Applies new filters. Skipped messages stay skipped.
     pub(super) fn refilter(&mut self, config: ConsumerConfig, live: &Live) {
         let passed = live.range(..self.next).map(|(s, _)| *s);
         let over: Vec<u64> = passed

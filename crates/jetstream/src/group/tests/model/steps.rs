@@ -1,4 +1,4 @@
-//! Runs each step, and the end of a schedule: everything is asked for and acknowledged.
+//! Runs the steps of a schedule, and drains all consumers at its end.
 
 use natterjack_jsapi::GoTime;
 use natterjack_jsapi::ack::AckSubject;
@@ -141,7 +141,7 @@ impl Rig {
         self.settle();
     }
 
-    /// Answers one of the last deliveries.
+    /// Acknowledges one of the most recent deliveries.
     fn answer(&mut self, consumer: usize, pick: usize, body: &str) {
         let Some(Some(model)) = self.models.get_mut(consumer) else {
             return;
@@ -207,7 +207,7 @@ impl Rig {
         checked
     }
 
-    /// Stops and opens again what the disk has.
+    /// Shuts the store down and recovers from its files.
     fn restart(&mut self) {
         self.store.shutdown();
         self.store = open(&self.folder);
@@ -233,7 +233,7 @@ impl Rig {
     }
 
     fn crash(&mut self) -> Result<(), String> {
-        // Deliveries happen, and nobody writes them down.
+        // Make deliveries that are never logged.
         while self.group.run(self.now, &mut self.fx, 1000) {}
         let deaf = self.fx.deaf.clone();
         let all = 0..self.models.len();
@@ -249,7 +249,7 @@ impl Rig {
         Ok(())
     }
 
-    /// Everything is asked for and acknowledged: nothing may be left.
+    /// Pulls and acknowledges everything, then checks that nothing is left.
     pub(super) fn drain(&mut self) -> Result<(), String> {
         self.rest();
         self.check()?;

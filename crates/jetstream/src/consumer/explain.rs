@@ -100,14 +100,14 @@ impl Consumer {
                 };
                 Some(Reason {
                     name: "no_subscriber",
-                    text: format!("nobody listens on {:?}{group}", self.config.deliver_subject),
+                    text: format!("no client subscribes to {:?}{group}", self.config.deliver_subject),
                     advice: "start the application, and check its permission to subscribe",
                 })
             } else if self.flow.is_full() {
                 Some(Reason {
                     name: "flow_control",
                     text: "its client has not answered a flow control request".to_owned(),
-                    advice: "look whether the client still reads, and answers flow control",
+                    advice: "check that the client still reads and answers flow control",
                 })
             } else {
                 None
@@ -140,11 +140,11 @@ impl Consumer {
         is_other.then(|| Reason {
             name: "pinned",
             text: format!(
-                "the pinned client {} does not ask, and others wait with {}",
+                "the pinned client {} is not pulling, while other clients have {} waiting",
                 self.pin.id(),
                 number(waiting, "request")
             ),
-            advice: "wait until the pin ends, or take it away with `consumer unpin`",
+            advice: "wait until the pin expires, or remove it with `consumer unpin`",
         })
     }
 
@@ -187,7 +187,7 @@ impl Consumer {
                 "the redelivery of {} is delayed, the first by {first}",
                 number(left().count(), "message")
             ),
-            advice: "wait, or have the client NAK with a shorter delay",
+            advice: "wait, or use a shorter NAK delay in the client",
         })
     }
 
@@ -206,7 +206,7 @@ impl Consumer {
                 "{} reached max_deliver without an acknowledgement",
                 number(count, "message")
             ),
-            advice: "look why the client does not acknowledge; reset the consumer to deliver them again",
+            advice: "check why the client does not acknowledge; reset the consumer to deliver them again",
         })
     }
 
@@ -230,11 +230,11 @@ impl Consumer {
             .filter(|left| *left > 0)?;
         let left = rounded(left);
         let why = if self.replaying {
-            "the original times of messages hold"
+            "replay at the original speed delays"
         } else if self.config.rate_limit_bps == 0 {
-            "a full stream that it delivers to holds"
+            "backpressure from a stream that it delivers to delays"
         } else {
-            "its rate limit holds"
+            "its rate limit delays"
         };
         Some(Reason {
             name: "held",
@@ -261,7 +261,7 @@ impl Consumer {
         Some(Reason {
             name: "nothing_pending",
             text,
-            advice: "publish to a subject it is for, or look at its filter and deliver policy",
+            advice: "publish to a matching subject, or check its filter and deliver policy",
         })
     }
 }

@@ -51,7 +51,7 @@ impl Names {
 #[derive(Debug)]
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is a fact of its own, in every combination"
+    reason = "the flags are independent of each other"
 )]
 pub struct Consumer {
     pub(crate) id: u32,

@@ -69,10 +69,10 @@ pub enum Record<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BadBlock {
     /// The compression header is damaged.
-    #[error("the beginning of the compressed block is damaged")]
+    #[error("the header of the compressed block is damaged")]
     Head,
     /// The compression algorithm is unknown.
-    #[error("it is compressed in a way that nats-server 2.15.1 does not know")]
+    #[error("it uses a compression algorithm unknown to nats-server 2.15.1")]
     Compression,
 }
 

@@ -86,7 +86,7 @@ impl StreamGroup {
         self.applied = entry.index;
         self.stream.applied = entry.index;
         if self.is_void(&entry.body) {
-            return Outcome::Failed("the entry counts on one that was not taken".into());
+            return Outcome::Failed("the entry depends on an earlier one that was rejected".into());
         }
         match &entry.body {
             EntryBody::Messages(_) => {

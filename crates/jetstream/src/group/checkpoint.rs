@@ -122,7 +122,7 @@ impl StreamGroup {
     pub fn checkpoint(&self) -> Vec<u8> {
         debug_assert!(
             self.in_flight.is_empty() || self.replica.is_some(),
-            "a checkpoint while entries are on their way"
+            "checkpoint with entries in flight"
         );
         let mut out = Vec::new();
         put_bytes(&mut out, &natterjack_jsapi::json::to_vec(self.stream.config()));

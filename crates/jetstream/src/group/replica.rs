@@ -275,7 +275,7 @@ impl StreamGroup {
             |(first, body, _): &(LogIndex, EntryBody, Waits)| *first == flight && self.is_void(body);
         if self.in_flight.front().is_some_and(is_void) {
             (self.applied, self.stream.applied) = (index, index);
-            return self.failed(flight, "an earlier message was not taken", fx);
+            return self.failed(flight, "an earlier message was rejected", fx);
         }
         self.apply_in_flight(flight, index, now, fx)
     }

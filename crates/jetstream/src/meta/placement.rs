@@ -346,7 +346,7 @@ mod tests {
         );
         let mistaken = config(1, &["peer offline"]);
         let refused = super::place(&wanted(&mistaken), &[], &servers).unwrap_err();
-        assert!(!refused.has_offline(), "a tag is no reason");
+        assert!(!refused.has_offline(), "a tag with that text is not an offline server");
     }
 
     #[test]

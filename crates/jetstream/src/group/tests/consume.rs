@@ -73,7 +73,7 @@ fn unacknowledged_messages_are_redelivered() {
     world.pass(SECOND + SECOND / 10);
     assert_eq!(world.take_deliveries(), ["2"]);
     world.pass(SECOND + SECOND / 10);
-    assert!(world.take_deliveries().is_empty(), "delivered twice is enough");
+    assert!(world.take_deliveries().is_empty(), "max_deliver is reached");
     assert_eq!(
         world.fx.advisories,
         ["$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.S.c"]
@@ -98,7 +98,7 @@ fn nak_delay_progress_and_term() {
     world.pass(4 * SECOND);
     assert!(
         world.take_deliveries().is_empty(),
-        "3 is in progress, 1 is given up"
+        "3 is in progress, 1 is terminated"
     );
     world.pass(7 * SECOND);
     assert_eq!(world.take_deliveries(), ["2", "3"]);

@@ -383,12 +383,12 @@ impl Play {
             }
             if let Some((slot, _)) = clients.iter().find(|(_, c)| c.holds(seq, &subject)) {
                 return Err(format!(
-                    "{seq} on {subject} is gone, and c{slot} had not finished it"
+                    "{seq} on {subject} was removed before c{slot} acknowledged it"
                 ));
             }
             let is_kept = *retention == Retention::WorkQueue || due.is_some();
             if is_kept && !finished.contains(&seq) {
-                return Err(format!("{seq} on {subject} is gone, and nobody had finished it"));
+                return Err(format!("{seq} on {subject} was removed without an ack"));
             }
         }
         // Add the messages that schedules have published since.
@@ -458,7 +458,7 @@ fn confirmed_copies_leave_at_a_reconnect() {
         let world = play.world();
         world.group.confirm_copied(id, 9, world.now);
         world.settle();
-        assert_eq!(world.group.state().messages, 5, "9 is of another stream");
+        assert_eq!(world.group.state().messages, 5, "9 refers to an earlier stream");
         world.group.confirm_copied(id, 4, world.now);
         world.group.lend(id, 5, world.now);
         world.settle();
@@ -481,7 +481,7 @@ fn messages_taken_before_a_reconnect_leave_with_the_next_ack() {
     let world = play.world();
     world.group.lend(id, 4, world.now);
     world.settle();
-    assert_eq!(world.group.state().messages, 3, "nobody said that they are safe");
+    assert_eq!(world.group.state().messages, 3, "the copies are not confirmed as durable");
     play.publish("s.a", &[], None);
     play.collect();
     play.ack(0, 0);

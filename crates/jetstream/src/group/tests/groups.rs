@@ -231,7 +231,7 @@ impl World {
                 let (seq, told) = (ack.stream_seq, format!("told.{}", ack.stream_seq));
                 assert!(
                     !self.confirmed.contains(&seq),
-                    "{seq} comes after its confirmed ack"
+                    "{seq} was delivered after its confirmed ack"
                 );
                 came.push(seq);
                 if acks(seq) {

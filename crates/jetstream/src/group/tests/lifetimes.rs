@@ -58,7 +58,7 @@ fn a_pull_whose_client_left_keeps_no_consumer_alive() {
     world.pass(3 * SECOND);
     assert!(
         world.group.consumers().lookup("e").is_some(),
-        "its client is there"
+        "its client is still subscribed"
     );
     world.fx.deaf.insert("in".into());
     world.pass(3 * SECOND);
@@ -159,7 +159,7 @@ fn a_schedule_without_interest_waits_for_its_time() {
     assert_eq!(
         world.group.state().messages,
         1,
-        "both are used up, and one is heard"
+        "both schedules are completed, and one target has interest"
     );
     assert_eq!(world.pull(id, "1"), ["x"]);
 }

@@ -152,7 +152,7 @@ fn readers_wait_for_unacknowledged_messages_only() {
         world.group.publish(world.now, &message, &mut world.fx);
     };
     publish(&mut world, Some(b"pub"));
-    assert_eq!(world.group.awaited(), None, "its publisher is told");
+    assert_eq!(world.group.awaited(), None, "its publisher waits for an ack");
     publish(&mut world, None);
     let awaited = world.group.awaited();
     assert_eq!(awaited, Some(Seq(2)));

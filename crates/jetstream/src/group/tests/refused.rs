@@ -57,7 +57,7 @@ fn the_next_message_gets_the_sequence_of_the_first_refused() {
     world.refuse(101);
     assert!(
         world.group.take_proposal(world.now).is_none(),
-        "others are on their way"
+        "other entries are in flight"
     );
     world.send("five", "");
     world.refuse(102);
@@ -140,7 +140,7 @@ fn consumer_delete_is_answered_after_its_messages_left() {
         world.publish("s.x", "1");
         let ticket = Ticket(100);
         world.group.propose(Command::ConsumerDelete { id }, Some(ticket));
-        assert_eq!(world.settle_one(), None, "the message is still there");
+        assert_eq!(world.settle_one(), None, "the message is still stored");
         assert_eq!(world.group.info(world.now).state.messages, 1);
         assert_eq!(world.group.take_completed(), []);
         if is_refused {

@@ -192,7 +192,7 @@ impl Pair {
             if !seq.contains("duplicate") {
                 let seq = seq.trim_end_matches('}').parse().unwrap();
                 let known = self.acknowledged.insert(seq, payload.to_owned());
-                assert_eq!(known, None, "two messages were told that they are {seq}");
+                assert_eq!(known, None, "two messages were acknowledged as {seq}");
             }
         }
     }
@@ -389,7 +389,7 @@ fn messages_behind_a_refused_one_are_void_everywhere() {
     );
     assert!(
         replica.group.take_proposal(Now::at(0)).is_none(),
-        "something is on its way"
+        "an entry is in flight"
     );
     pair.settle();
     pair.agree("after a void entry");

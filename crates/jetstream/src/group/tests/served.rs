@@ -68,7 +68,7 @@ fn a_follower_serves_and_its_acks_remove_messages() {
     assert_eq!(
         pair.leader().group.state().first_seq,
         4,
-        "what was finished is gone"
+        "acknowledged messages are removed"
     );
     pair.agree("after acks at the follower");
     // After the handover back to the leader, only unacknowledged messages are redelivered.
@@ -117,7 +117,7 @@ fn a_new_stream_leader_goes_on_with_the_follower() {
     assert_eq!(pair.serving("c").unwrap().0, 1, "it is the stream's leader now");
     pair.swap(0);
     pair.settle();
-    assert_eq!(pair.serving("c").unwrap().0, 1, "it goes on as a follower");
+    assert_eq!(pair.serving("c").unwrap().0, 1, "it keeps serving as a follower");
     assert_eq!(pull(&mut pair, 5).len(), 3);
     pair.agree("after two changes of leaders");
     pair.end();

@@ -41,7 +41,7 @@ pub(super) fn follow(world: &mut World, origin: &mut World) {
     let key = world.group.upstream_keys().next().unwrap().to_owned();
     for _ in 0..100 {
         let Next::Read(ask) = world.group.ask_upstream(&key, world.now) else {
-            panic!("nothing to ask");
+            panic!("expected a read request");
         };
         let page = origin.group.read_page(&ask);
         let done = page.messages.is_empty() && ask.identity == page.identity;
@@ -52,7 +52,7 @@ pub(super) fn follow(world: &mut World, origin: &mut World) {
             return;
         }
     }
-    panic!("it never ends");
+    panic!("copying does not finish");
 }
 
 fn payloads(world: &mut World) -> Vec<(u64, String)> {
@@ -267,7 +267,7 @@ fn identity_of_earlier_versions_still_matches() {
     let world = World::new(sourcing);
     let key = world.group.upstream_keys().next().unwrap();
     let Next::Read(mut ask) = world.group.ask_upstream(key, world.now) else {
-        panic!("nothing to ask");
+        panic!("expected a read request");
     };
     ask.identity.clone_from(&former);
     let page = origin.group.read_page(&ask);
@@ -302,7 +302,7 @@ fn oversized_messages_block_a_source_until_they_fit() {
         let mut world = World::new(small);
         let key = world.group.upstream_keys().next().unwrap().to_owned();
         let Next::Read(ask) = world.group.ask_upstream(&key, world.now) else {
-            panic!("nothing to ask");
+            panic!("expected a read request");
         };
         let page = origin.group.read_page(&ask);
         world.group.take_page(&key, world.now, &page);

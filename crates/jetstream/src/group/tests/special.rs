@@ -112,7 +112,7 @@ fn the_last_of_a_subject_leaves_a_marker() {
     let mut world = world.restart(marked);
     assert_eq!(messages(&world), (2, 4));
     world.pass(60 * SECOND);
-    assert_eq!(messages(&world), (1, 4), "a marker ends without another");
+    assert_eq!(messages(&world), (1, 4), "an expired marker leaves no marker");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn schedules_go_on_after_a_restart() {
     assert_eq!(messages(&world), (2, 2));
     let mut world = world.restart(scheduling);
     world.pass(4 * SECOND);
-    assert_eq!(messages(&world), (2, 3), "what was due once takes its place");
+    assert_eq!(messages(&world), (2, 3), "the one-time schedule is replaced by its message");
     world.checkpoint();
     let mut world = world.restart(scheduling);
     world.pass(5 * SECOND);
@@ -181,7 +181,7 @@ fn schedules_go_on_after_a_restart() {
         keep: 0,
     });
     world.pass(60 * SECOND);
-    assert_eq!(messages(&world), (3, 5), "without its schedule nothing comes");
+    assert_eq!(messages(&world), (3, 5), "a purged schedule publishes nothing");
 }
 
 #[test]

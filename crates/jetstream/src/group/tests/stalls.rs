@@ -41,7 +41,7 @@ fn a_filter_edit_recounts_and_delivers_the_rest() {
     assert_eq!(world.pull(id, "1"), ["3"]);
     assert_eq!(counts(&world, id).0, 1);
     update(&mut world, id, |c| c.filter_subject = "s.1".into());
-    assert_eq!(counts(&world, id).0, 1, "4 is to come, 1 was passed over");
+    assert_eq!(counts(&world, id).0, 1, "4 is undelivered, 1 was skipped");
     assert_eq!(world.pull(id, "5"), ["4"]);
     assert_eq!(counts(&world, id).0, 0);
     world.publish("s.1", "7");
@@ -59,7 +59,7 @@ fn a_message_that_leaves_after_a_filter_edit_is_not_waited_for() {
     update(&mut world, id, |c| c.filter_subject = "s.2".into());
     world.command(Command::Delete { seq: 1, erase: false });
     assert_eq!(counts(&world, id).1, 0);
-    assert_eq!(world.pull(id, "1"), ["2"], "the place is free");
+    assert_eq!(world.pull(id, "1"), ["2"], "max_ack_pending has room again");
 }
 
 #[test]
@@ -78,12 +78,12 @@ fn a_purge_of_some_subjects_skips_purged_messages_only() {
     assert_eq!(
         counts(&world, both),
         (2, 0, 0, 1),
-        "it begins where the stream does"
+        "it moves to the start of the stream"
     );
     assert_eq!(
         counts(&world, other),
         (2, 0, 0, 0),
-        "it has nothing to do with it"
+        "the purge does not affect it"
     );
     assert_eq!(world.pull(both, "2"), ["2", "5"]);
     assert_eq!(world.pull(other, "2"), ["3", "6"]);
@@ -186,7 +186,7 @@ fn the_ack_floor_never_passes_pending_messages_with_ack_all() {
     world.publish("s.9", "3");
     assert_eq!(world.pull(id, "1"), ["3"]);
     world.command(Command::Delete { seq: 3, erase: false });
-    assert_eq!(counts(&world, id), (0, 1, 0, 1), "2 waits above the floor");
+    assert_eq!(counts(&world, id), (0, 1, 0, 1), "2 is pending above the floor");
     world.pass(31 * SECOND);
     assert_eq!(world.pull(id, "1"), ["2"]);
     world.ack(id, "$JS.ACK.S.c.2.2.5.0.0", "+ACK");
@@ -208,7 +208,7 @@ fn a_message_given_up_can_still_be_acknowledged() {
     assert_eq!(
         world.group.info(world.now).state.messages,
         1,
-        "giving up removes nothing"
+        "reaching max_deliver removes nothing"
     );
     world.ack(id, "$JS.ACK.S.c.1.1.1.0.0", "+ACK");
     assert_eq!(world.group.info(world.now).state.messages, 0);
@@ -318,7 +318,7 @@ fn acked_messages_stay_out_of_a_work_queue_after_a_crash() {
     world.ack(id, "$JS.ACK.S.a.1.2.2.0.0", "+ACK");
     let mut world = world.restart(|c| c.retention = Retention::WorkQueue);
     let id = world.group.consumers().lookup("a").unwrap();
-    assert_eq!(counts(&world, id).1, 1, "1 waits, 2 is gone");
+    assert_eq!(counts(&world, id).1, 1, "1 is pending, 2 is removed");
     assert_eq!(world.group.info(world.now).state.messages, 1);
     world.pass(31 * SECOND);
     assert_eq!(world.pull(id, "5"), ["1"]);

@@ -98,11 +98,11 @@ fn rollups_cause_no_termination_advisories() {
             info.num_ack_pending,
         )
     };
-    assert_eq!(floor(&world, all), (1, 2, 1), "2 is still waited for");
+    assert_eq!(floor(&world, all), (1, 2, 1), "2 is still pending");
     assert_eq!(
         floor(&world, one),
         (3, 3, 0),
-        "nothing of its own is left before 4"
+        "no matching message is left before 4"
     );
     world.publish_with("s.b", "r", &[("Nats-Rollup", "all")]);
     assert_eq!((floor(&world, all), floor(&world, one)), ((4, 4, 0), (4, 4, 0)));
@@ -203,7 +203,7 @@ fn an_unanswered_flow_control_request_stalls_and_an_answer_goes_on() {
         .consumers()
         .on_flow_reply(id, b"$JS.FC.S.c.none", world.now);
     world.settle();
-    assert!(world.take_deliveries().is_empty(), "that was no answer");
+    assert!(world.take_deliveries().is_empty(), "a reply on another subject is ignored");
     world
         .group
         .consumers()

@@ -49,6 +49,6 @@ fn looks(count: u32) -> [u64; 4] {
 #[test]
 fn a_message_costs_the_same_beside_ten_and_ten_thousand_other_consumers() {
     let few = looks(10);
-    assert!(few[0] >= 2, "it is found, and delivers: {few:?}");
+    assert!(few[0] >= 2, "one visit to wake it and one to deliver: {few:?}");
     assert_eq!(few, looks(10_000));
 }

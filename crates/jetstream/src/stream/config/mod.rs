@@ -126,7 +126,7 @@ fn bytes_limits(config: &StreamConfig, environment: &Environment) -> Result<(), 
 
 /// Result of a create request.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "made once for each request")]
+#[expect(clippy::large_enum_variant, reason = "created once per request")]
 pub enum Create {
     /// A stream of this name exists and is configured the same.
     Existing,

@@ -67,7 +67,7 @@ fn floor(model: &Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
         return Err(format!("floor {floor:?} above {delivered:?}"));
     }
     if let Some(first) = model.pending.first().filter(|s| **s <= floor.stream_seq) {
-        return Err(format!("{first} waits below the floor {floor:?}"));
+        return Err(format!("{first} is pending below the floor {floor:?}"));
     }
     if model.config.ack_policy == AckPolicy::Explicit {
         let below = live.range(..=floor.stream_seq);
@@ -75,7 +75,7 @@ fn floor(model: &Model, said: &Said<'_>, live: &Live) -> Result<(), String> {
             .filter(|(s, subject)| model.wants(subject) && **s >= model.next)
             .find(|(s, _)| !model.done.contains(s));
         if let Some((open, _)) = open {
-            return Err(format!("{open} is below the floor {floor:?} and not done with"));
+            return Err(format!("{open} is below the floor {floor:?} and not acknowledged"));
         }
     }
     Ok(())
@@ -87,7 +87,7 @@ pub(super) fn after_crash(model: &mut Model, said: &Said<'_>, live: &Live) -> Re
     let (pending, cursor) = (said.pending(), said.cursor());
     let listed: BTreeSet<u64> = said.consumer.last_list.seqs.iter().copied().collect();
     if let Some(back) = pending.intersection(&model.answered).next() {
-        return Err(format!("{back} was acknowledged and waits again"));
+        return Err(format!("{back} was acknowledged and is pending again"));
     }
     if let Some(back) = model.answered.range(cursor..).next() {
         return Err(format!("{back} was acknowledged and will be delivered again"));
@@ -100,11 +100,11 @@ pub(super) fn after_crash(model: &mut Model, said: &Said<'_>, live: &Live) -> Re
             && !listed.contains(sseq)
             && !said.consumer.state.redelivered.contains_key(sseq)
         {
-            return Err(format!("{sseq} waited and is lost"));
+            return Err(format!("{sseq} was pending and is lost"));
         }
     }
     if let Some(gone) = pending.iter().find(|s| !live.contains_key(s)) {
-        return Err(format!("{gone} waits and is gone"));
+        return Err(format!("{gone} is pending but was removed"));
     }
     let state = &said.consumer.state;
     model.counts = live

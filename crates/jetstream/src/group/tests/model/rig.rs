@@ -198,7 +198,7 @@ impl Rig {
                 .filter_map(|(at, m)| Some((at, m.as_ref()?)));
             if let Some((at, _)) = models.into_iter().find(needed) {
                 self.wrong
-                    .get_or_insert_with(|| format!("{sseq} left and consumer {at} needs it"));
+                    .get_or_insert_with(|| format!("{sseq} was removed although consumer {at} needs it"));
             }
         }
     }
@@ -265,7 +265,7 @@ impl Rig {
                 return;
             }
         }
-        self.wrong.get_or_insert_with(|| "it never comes to rest".into());
+        self.wrong.get_or_insert_with(|| "the group never becomes idle".into());
     }
 
     pub(super) fn pass(&mut self, ms: u64) {

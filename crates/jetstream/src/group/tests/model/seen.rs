@@ -88,27 +88,27 @@ impl Model {
         } = seen;
         let fail = |what: &str| Err(format!("{what}: {seen:?}"));
         if !live.contains_key(&sseq) {
-            return fail("delivered what is gone");
+            return fail("delivered a removed message");
         }
         if self.done.contains(&sseq) || self.exceeded.contains(&sseq) {
-            return fail("delivered what was done with");
+            return fail("delivered an acknowledged or exhausted message");
         }
         if cseq != self.last_cseq + 1 {
-            return fail("consumer sequence does not follow");
+            return fail("gap in consumer sequences");
         }
         if self.config.max_deliver > 0 && count > self.config.max_deliver.cast_unsigned() {
             return fail("delivered too often");
         }
         if count != self.counts.get(&sseq).copied().unwrap_or(0) + 1 {
-            return fail("deliveries are counted wrong");
+            return fail("wrong delivery count");
         }
         if count == 1 {
             self.first_delivery(&seen, live)?;
         } else if !self.pending.contains(&sseq) {
-            return fail("delivered again what does not wait");
+            return fail("redelivered a message that is not pending");
         }
         if seen.pending != self.to_come(live) as u64 {
-            return Err(format!("{} to come: {seen:?}", self.to_come(live)));
+            return Err(format!("expected {} pending: {seen:?}", self.to_come(live)));
         }
         self.counts.insert(sseq, count);
         self.last_cseq = cseq;
@@ -124,12 +124,12 @@ impl Model {
     fn first_delivery(&mut self, seen: &Seen, live: &Live) -> Result<(), String> {
         let sseq = seen.sseq;
         if !self.wants(&seen.subject) {
-            return Err(format!("a filter would keep it back: {seen:?}"));
+            return Err(format!("does not match the filters: {seen:?}"));
         }
         let limit = usize::try_from(self.config.max_ack_pending).unwrap_or(0);
         let waiting = self.pending.iter().filter(|s| live.contains_key(s)).count();
         if limit > 0 && waiting >= limit {
-            return Err(format!("more than may wait: {seen:?}"));
+            return Err(format!("exceeds max_ack_pending: {seen:?}"));
         }
         if self.listed.remove(&sseq) {
             return Ok(());
@@ -139,7 +139,7 @@ impl Model {
             return Err(format!("{skipped} was skipped: {seen:?}"));
         }
         if sseq < self.next {
-            return Err(format!("again, as if for the first time: {seen:?}"));
+            return Err(format!("redelivered with count 1: {seen:?}"));
         }
         self.next = sseq + 1;
         Ok(())
@@ -170,7 +170,7 @@ impl Model {
     pub(super) fn gave_up(&mut self, sseq: u64) -> Result<(), String> {
         let count = self.counts.get(&sseq).copied().unwrap_or(0);
         if !self.pending.remove(&sseq) || count.cast_signed() != self.config.max_deliver {
-            return Err(format!("{sseq} given up after {count} deliveries"));
+            return Err(format!("{sseq} reported at max_deliver after {count} deliveries"));
         }
         self.exceeded.insert(sseq);
         Ok(())

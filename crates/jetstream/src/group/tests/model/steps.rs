@@ -199,7 +199,7 @@ impl Rig {
         {
             let one = match self.said(model.id) {
                 Some(said) => check(model, &said, &live),
-                None => Err("is not there".into()),
+                None => Err("does not exist".into()),
             };
             checked = checked.and_then(|()| one.map_err(|why| format!("consumer {at}: {why}")));
         }
@@ -279,7 +279,7 @@ impl Rig {
             }
             self.pass(600);
         }
-        Err("it stalls".into())
+        Err("the consumers stall".into())
     }
 
     fn nothing_left(&self) -> Result<(), String> {

@@ -42,12 +42,12 @@ pub async fn await_saved<Rt: AsyncRuntime, F: Future<Output = Option<bool>>>(
     mut is_saved: impl FnMut() -> F,
 ) -> Result<(), String> {
     let waiting = async {
-        while !is_saved().await.ok_or("the stream has ended")? {
+        while !is_saved().await.ok_or("the stream has stopped")? {
             pause::<Rt>(SAVE_POLL_INTERVAL).await;
         }
         Ok(())
     };
     within::<Rt, _>(SAVE_TIMEOUT, waiting)
         .await
-        .ok_or("its state cannot be saved")?
+        .ok_or("timed out saving a checkpoint")?
 }

@@ -56,7 +56,7 @@ impl Head {
     /// # Errors
     /// When the state is corrupt.
     pub fn read(&self) -> Result<(Bytes, Mark, LogIndex), String> {
-        let damaged = "the state came damaged";
+        let damaged = "the snapshot's state is corrupt";
         let (state, mark) = Mark::decode(&self.state).map_err(|e| e.to_string())?;
         let mark = mark.ok_or(damaged)?;
         let at = mark.at.ok_or(damaged)?.index;
@@ -212,7 +212,7 @@ pub fn trim(store: &mut dyn MsgStore, head: &Head, have: Seq) {
 pub fn add(store: &mut dyn MsgStore, runs: Vec<Run>, at: LogIndex) -> Result<(), String> {
     for run in runs {
         let first = Seq(run.first);
-        let batch = Batch::received(run.records, first, run.count).ok_or("a message came damaged")?;
+        let batch = Batch::received(run.records, first, run.count).ok_or("a message in the snapshot is corrupt")?;
         if first > store.state().last_seq.next() {
             store.skip_to(first.previous(), 0);
         }
@@ -230,7 +230,7 @@ pub fn take_over(group: &mut StreamGroup, head: &Head, now: Now) -> Result<Mark,
     let (state, mark, at) = head.read()?;
     group.store().skip_to(Seq(head.last_seq), head.last_ts_ns);
     if !group.take_over(at, &state, now) {
-        return Err("the state came damaged".into());
+        return Err("the snapshot's state is corrupt".into());
     }
     Ok(mark)
 }

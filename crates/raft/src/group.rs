@@ -127,7 +127,7 @@ impl<M: Machine> RaftGroup<M> {
             .map_err(|e| fail(e.to_string()))?;
         self.raft
             .wait(Some(LEADER_WAIT))
-            .metrics(|m| m.snapshot.is_some(), "a snapshot is there")
+            .metrics(|m| m.snapshot.is_some(), "a snapshot exists")
             .await
             .map(|_| ())
             .map_err(|e| fail(e.to_string()))

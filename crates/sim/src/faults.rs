@@ -100,7 +100,7 @@ impl Outages {
 
     /// Ends all faults, except a long outage that is not over yet.
     async fn heal(&mut self, world: &World) {
-        world.checks().note(format_args!("all is repaired"));
+        world.checks().note(format_args!("all faults end"));
         world.network().heal();
         self.away.take_if(|(_, until)| now() >= *until);
         for id in world.ids() {
@@ -273,7 +273,7 @@ fn damage(world: &World, id: ServerId, outages: &mut Outages) {
     if chance(20) {
         world
             .checks()
-            .note(format_args!("{id} reads what was there before"));
+            .note(format_args!("{id} reads stale data"));
         return world.disk(id).read_stale();
     }
     world.stop(id, false);

@@ -46,7 +46,7 @@ pub(crate) async fn heal(world: &World, is_published: &AtomicBool) -> Option<()>
             .zip(&before)
             .all(|(spec, before)| acknowledged(spec) >= before + PUBLISHED_MIN)
     };
-    demand(world, || require(go_on(), "publishers do not go on")).await?;
+    demand(world, || require(go_on(), "publishers make no progress")).await?;
     is_published.store(true, Ordering::Relaxed);
     let is_done = || {
         is_drained(world)

@@ -144,11 +144,11 @@ fn make_mistakes(arguments: &Arguments) -> bool {
             Some(report) => {
                 let broken = report.broken.as_deref().unwrap_or_default();
                 let first = broken.lines().next().unwrap_or_default();
-                format!("noticed by seed {}: {first}", report.seed)
+                format!("detected by seed {}: {first}", report.seed)
             }
             None => {
                 are_noticed = false;
-                format!("NOT NOTICED in {ran} seeds")
+                format!("NOT DETECTED in {ran} seeds")
             }
         };
         say(format_args!(

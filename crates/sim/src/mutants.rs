@@ -29,52 +29,52 @@ pub const MUTANTS: &[Mutant] = &[
     noticed(
         "append-unsynced",
         150,
-        "a member says that an entry is on disk before it is",
+        "a member acknowledges an entry before it is synced",
     ),
-    noticed("vote-unsynced", 100, "a member gives a vote before it is on disk"),
+    noticed("vote-unsynced", 100, "a member grants a vote before it is synced"),
     noticed(
         "journal-unsynced",
         50,
-        "the journal is written and not forced to disk",
+        "the journal is written but not synced",
     ),
     noticed(
         "files-unsynced",
         100,
-        "a file takes the place of another before its content is on disk",
+        "a file replaces another before its content is synced",
     ),
     noticed(
         "leader-restored",
         50,
-        "a leader that restarts leads on without a vote",
+        "a restarted leader resumes without an election",
     ),
     noticed(
         "log-unaligned",
         100,
         "a log that ends before the checkpoint is kept",
     ),
-    noticed("leads-by-term", 50, "a member leads when anybody's term begins"),
+    noticed("leads-by-term", 50, "a member leads after any leader's blank entry"),
     noticed(
         "mark-ahead",
         450,
         "a checkpoint claims entries that are not applied",
     ),
-    noticed("conflict-unheard", 50, "a leader takes a conflict for success"),
+    noticed("conflict-unheard", 50, "a leader treats a conflict as success"),
     noticed(
         "own-dropped",
         50,
-        "entries of a leadership that is over are not applied by who made them",
+        "a deposed leader does not apply its own entries",
     ),
     noticed(
         "copied-ids-ahead",
         100,
-        "a replica that took its state over forgets message ids",
+        "a replica that installed a snapshot forgets message ids",
     ),
     noticed(
         "lost-ids-kept",
         500,
-        "a leader that lost a message still calls it a duplicate",
+        "a leader that lost a message still reports it as a duplicate",
     ),
-    noticed("ids-unnoted", 50, "followers note no message ids"),
+    noticed("ids-unnoted", 50, "followers record no message ids"),
     noticed(
         "ack-told-early",
         50,
@@ -90,14 +90,14 @@ pub const MUTANTS: &[Mutant] = &[
     noticed(
         "finished-kept",
         50,
-        "followers keep messages that consumers are done with",
+        "followers keep messages that consumers have acknowledged",
     ),
     noticed("acks-ignored", 50, "followers do not apply acknowledgements"),
-    noticed("duplicates-stored", 50, "a leader does not look for message ids"),
+    noticed("duplicates-stored", 50, "a leader does not check message ids"),
     noticed(
         "cluster-id-ignored",
         300,
-        "servers of different bootstraps take each other's entries",
+        "servers of different bootstraps accept each other's entries",
     ),
     noticed(
         "origin-forgotten",
@@ -112,7 +112,7 @@ pub const MUTANTS: &[Mutant] = &[
     noticed(
         "every-import-seeds",
         100,
-        "each imported copy of a stream begins its group",
+        "each imported copy of a stream seeds its group",
     ),
     noticed(
         "first-import-wins",
@@ -147,12 +147,12 @@ pub const MUTANTS: &[Mutant] = &[
     noticed(
         "unknown-deleted",
         300,
-        "a returning server deletes its copy of a stream that was started again",
+        "a returning server deletes its copy of a stream that was recreated",
     ),
     noticed(
         "empty-trusted",
         300,
-        "a server with a new disk takes its empty replicas for new ones",
+        "a server with a new disk treats its empty replicas as new",
     ),
     noticed(
         "removed-uninformed",
@@ -193,37 +193,37 @@ pub const MUTANTS: &[Mutant] = &[
     unnoticed("damage-uncounted", "damaged messages leave with 0 bytes"),
     // None of the first dozen seeds detects these mutants, nor for some of them the first 60. Tests of
     // `natterjack-raft` cover `epochs-mixed`, `vote-apart`, `doubts-ignored` and `raft-purges`.
-    unnoticed("epochs-mixed", "a copy that was given up joins the promoted one"),
+    unnoticed("epochs-mixed", "an abandoned replica joins the promoted one"),
     unnoticed(
         "vote-apart",
-        "votes are durable before the appends in front of them",
+        "votes are durable before earlier appends",
     ),
-    unnoticed("heads-let-go", "a journal file goes with the only copy of a vote"),
+    unnoticed("heads-let-go", "a journal file with the only copy of a vote is removed"),
     unnoticed(
         "newest-forgotten",
         "a server that lost the newest file of its journal does not notice; seen with `--absences`",
     ),
-    unnoticed("raft-purges", "openraft purges by its own rule beside ours"),
-    unnoticed("doubts-ignored", "a member that has lost data votes at once"),
+    unnoticed("raft-purges", "openraft purges by its own policy as well"),
+    unnoticed("doubts-ignored", "a member that has lost data votes immediately"),
     unnoticed(
         "deposed-unheard",
-        "a leader that votes for another goes on leading",
+        "a leader that votes for another keeps leading",
     ),
     unnoticed(
         "void-applied",
-        "messages are applied although those they were numbered behind are missing",
+        "messages are applied although messages with earlier sequences are missing",
     ),
     unnoticed(
         "copy-untrimmed",
-        "a replica that took its state over keeps deleted messages",
+        "a replica that installed a snapshot keeps deleted messages",
     ),
     unnoticed(
         "copy-unsaved",
-        "a replica takes part before the state it took over is on disk",
+        "a replica rejoins before its installed snapshot is durable",
     ),
     unnoticed(
         "commands-early",
-        "a command does not wait for the messages it counts on",
+        "a command does not wait for the messages it depends on",
     ),
 ];
 

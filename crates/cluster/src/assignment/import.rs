@@ -55,14 +55,14 @@ async fn step<N: Node>(node: &N, own: &Assignment) -> Result<(), String> {
         return ask_meta_leader(node, &request).await.map_or(Ok(()), Err);
     };
     if assigned.created != own.created {
-        return Err("the cluster has another one of that name".into());
+        return Err("the cluster has another stream of that name".into());
     }
     let is_elsewhere = !assigned.members.contains(&node.me());
     if node
         .local_id(assigned.group)
         .map_or(is_elsewhere, |local| local != own.group)
     {
-        return Err("the cluster has taken another server's copy".into());
+        return Err("the cluster has imported another server's copy".into());
     }
     if let Some(replica) = node.replica(assigned.group)
         && replica

@@ -203,7 +203,7 @@ pub(super) async fn return_to_origin<N: Node>(node: &N, assigned: &Assigned) -> 
         .commit(&Entry::Return { group }, errors::STREAM_NOT_FOUND)
         .await?;
     tracing::warn!(
-        "The move of stream '{account} > {name}' is cancelled: one of its new servers was taken away"
+        "The move of stream '{account} > {name}' is cancelled: one of its new servers was removed"
     );
     Ok(())
 }

@@ -209,7 +209,7 @@ pub(crate) async fn recreate<N: Node>(node: &N, request: rpc::Recreate) -> Optio
         "without messages"
     };
     tracing::error!(
-        "Stream '{account} > {name}' starts again {from}: no server of the cluster has a replica with data"
+        "Stream '{account} > {name}' is recreated {from}: no server of the cluster has a replica with data"
     );
     node.notify(Notice::Recreated(&assigned));
     Some(true)

@@ -75,11 +75,11 @@ pub(crate) async fn run<N: Node>(node: Weak<N>) {
         let status = meta.status();
         if let Some(lack) = status.lacks {
             tracing::info!(
-                "The list of streams is too far behind for the log: it is copied from another server"
+                "The meta state is behind the leader's purged log: installing a snapshot from another server"
             );
             if let Err(why) = install_snapshot(node, lack).await {
                 tracing::warn!(
-                    "The list of streams is too far behind for the log, and cannot be copied: {why}"
+                    "Failed to install a snapshot of the meta state: {why}"
                 );
                 pause::<N::Rt>(Duration::from_secs(1)).await;
             }
@@ -193,7 +193,7 @@ async fn add_servers<N: Node>(node: &N) {
     if wanted != members
         && let Err(error) = meta.member().change(&wanted).await
     {
-        tracing::warn!("Servers could not be taken into the JetStream cluster: {error}");
+        tracing::warn!("Failed to add servers to the JetStream cluster: {error}");
     }
 }
 

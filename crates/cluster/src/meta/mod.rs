@@ -95,7 +95,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             None => (Registry::default(), Mark::default()),
             Some((_, state)) => {
                 let (state, mark) = Mark::decode(state)?;
-                let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the list of streams is damaged");
+                let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the meta snapshot is damaged");
                 (
                     Registry::decode(&state).ok_or_else(damaged)?,
                     mark.unwrap_or_default(),
@@ -103,7 +103,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
             }
         };
         if let Some(why) = log.log().damage() {
-            tracing::error!("The list of streams is taken from other servers, as {why}");
+            tracing::error!("Recovering the meta state from other servers, because {why}");
         } else if log.extent().vote.is_none() {
             // Either the server is new, or its disk was replaced and peers may rely on data that it has lost.
             log.doubt();
@@ -168,7 +168,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     pub fn status(&self) -> Status {
         let mut status = self.member().status();
         if let Some(at) = self.unreadable() {
-            status.failure = Some(format!("entry {at} of the list of streams is of a later version"));
+            status.failure = Some(format!("meta entry {at} is of a later version"));
             (status.leader, status.leads, status.serves, status.lacks) = (None, false, false, None);
         }
         status
@@ -308,7 +308,7 @@ impl<Rt: AsyncRuntime> MetaState<Rt> {
     /// diverge permanently. This way a later version continues from there.
     fn stop_before(&self, state: &mut State, at: LogIndex) {
         tracing::error!(
-            "Entry {at} of the list of streams is of a later version: this server follows the list no further until it is upgraded"
+            "Meta entry {at} is of a later version: this server applies no further meta entries until it is upgraded"
         );
         let member = self.driver.lock().detach();
         drop(Rt::spawn(async move { member.stop().await }));

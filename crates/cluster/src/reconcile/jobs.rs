@@ -151,7 +151,7 @@ async fn change_members<N: Node>(node: &N, assigned: &Assigned, replica: N::Repl
             // A large stream takes many attempts to catch up. Returning lets a cancelled move end them.
             Some(Ok(()) | Err(ChangeError::Behind(_))) => Ok(()),
             Some(Err(error)) => Err(error.to_string()),
-            None => Err("its members do not commit the change".into()),
+            None => Err("the membership change timed out".into()),
         },
     };
     if outcome.is_err()
@@ -180,7 +180,7 @@ async fn restart<N: Node>(replica: &N::Replica) {
     {
         let ((account, name), why) = (replica.name(), member.status().failure.unwrap_or_default());
         tracing::warn!(
-            "The replica of stream '{account} > {name}' joins its group again after a failure: {why}"
+            "The replica of stream '{account} > {name}' rejoins its group after a failure: {why}"
         );
         replica.resume();
     }
@@ -202,7 +202,7 @@ async fn repair<N: Node>(node: &N, group: u64, replica: &N::Replica) -> Result<(
         return Ok(());
     };
     tracing::warn!(
-        "Damaged messages of stream {:?} are copied from another server",
+        "Repairing the replica of stream {:?} with a snapshot from another server",
         replica.name().1
     );
     snapshots::install(node, group, replica, Lack { leader, at: at.index }).await

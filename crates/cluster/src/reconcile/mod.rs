@@ -225,7 +225,7 @@ impl Scheduler {
             .get(&name)
             .is_some_and(|(last, at)| *last == why && is_recent(at))
         {
-            tracing::warn!("Stream '{} > {}' is tried again: {why}", name.0, name.1);
+            tracing::warn!("Failed to reconcile stream '{} > {}', will retry: {why}", name.0, name.1);
             self.logged.retain(|_, (_, at)| is_recent(at));
             self.logged.insert(name, (why, now));
         }

@@ -286,7 +286,7 @@ async fn promote<N: Node>(
         member.trust();
         let (account, name) = replica.name();
         tracing::warn!(
-            "Stream '{account} > {name}' has lost its quorum for good, and continues from this server's copy, the longest that is left"
+            "Stream '{account} > {name}' has permanently lost its quorum, and continues from this server's replica, which has the longest surviving log"
         );
         let request = rpc::AcceptEpoch {
             group: assigned.group,

@@ -99,7 +99,7 @@ impl Uploads {
         };
         let mut uploads = self.0.lock();
         if uploads.len() >= UPLOADS_MAX {
-            return Err(io::Error::other("the server sends as many snapshots as it may"));
+            return Err(io::Error::other("too many snapshot transfers are in progress"));
         }
         uploads.insert(id, (Arc::new(upload), now));
         Ok(begun)
@@ -164,7 +164,7 @@ pub async fn answer<N: Node>(node: &N, request: Bytes) -> io::Result<Bytes> {
         None => None,
     };
     let snapshot = snapshot.filter(|snapshot| snapshot.at.0 >= request.at_least);
-    let snapshot = snapshot.ok_or_else(|| io::Error::other("the server is behind itself"))?;
+    let snapshot = snapshot.ok_or_else(|| io::Error::other("the peer has no snapshot that is recent enough"))?;
     Ok(uploads
         .begin(random::<N::Rt>().max(1), snapshot, meta.uptime())?
         .encode_to_vec()
@@ -262,24 +262,24 @@ async fn fetch<N: Node>(
     lack: Lack,
     member: &Member<N::Rt>,
 ) -> Result<(), String> {
-    let ended = "the stream has ended";
+    let ended = "the stream has stopped";
     let state =
         replica.drive(|_, stream, _| (copy::whole(stream.store()), stream.store().state().lost_msgs > 0));
     let (intact, is_damaged) = state.await.ok_or(ended)?;
     let have = if replica.has_diverged() { Seq(0) } else { intact };
     let begun = Download::begin(node, group, lack, have, is_damaged).await;
     let (download, head) =
-        begun.map_err(|error| format!("its missing messages cannot be copied: {error}"))?;
+        begun.map_err(|error| format!("no snapshot is available: {error}"))?;
     let (_, mark, at) = head.read()?;
     let epoch = mark.at.map_or(0, |at| epoch_of(at.term));
     if epoch < member.epoch() {
-        return Err("the other server's copy is superseded".into());
+        return Err("the peer's replica is from an earlier epoch".into());
     } else if !member.may_follow(epoch) {
         super::jobs::set_aside(node, group, replica).await;
         return Ok(());
     }
     tracing::info!(
-        "The replica of stream {:?} is too far behind for the log: it copies messages {} to {} from another server",
+        "Installing a snapshot of stream {:?}: copying messages {} to {} from another server",
         replica.name().1,
         have.next(),
         head.last_seq

@@ -545,7 +545,7 @@ mod tests {
         }
         assert_eq!(played.heard.recv().await, Some((1, Way::Quick)));
         let overtakes = timeout(LATE / 2, played.heard.recv()).await;
-        assert!(overtakes.is_err(), "the next one takes another way");
+        assert!(overtakes.is_err(), "a bulk request must wait for the control channel");
         played.replies.try_send(Reply::Whole(true)).unwrap();
         assert_eq!(played.heard.recv().await, Some((2, Way::Bulk)));
         assert_eq!(played.heard.recv().await, Some((3, Way::Bulk)));
@@ -563,6 +563,6 @@ mod tests {
         played.replies.try_send(Reply::Conflict(true)).unwrap();
         let conflict = StreamAppendError::Conflict(id(0));
         assert_eq!(played.told.recv().await.unwrap().unwrap(), Err(conflict));
-        assert_eq!(played.heard.recv().await, None, "the connection is given up");
+        assert_eq!(played.heard.recv().await, None, "the pipeline has ended");
     }
 }

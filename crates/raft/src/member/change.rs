@@ -31,7 +31,7 @@ pub enum ChangeError {
     #[error("this server does not lead the group")]
     NotLeading,
     /// Another change is in progress.
-    #[error("the group's members are being changed already")]
+    #[error("a membership change is already in progress")]
     Busy,
     /// This server has not caught up.
     #[error("server {0} has not caught up")]

@@ -469,11 +469,11 @@ mod tests {
             let acts = rounds.filter_map(|now| elections.decide(now, status, &heard(now), 0));
             acts.inspect(|act| assert_eq!(*act, Act::Beat)).count()
         };
-        assert!((6..=9).contains(&beats(&status, 0)), "one lacks an entry");
+        assert!((6..=9).contains(&beats(&status, 0)), "a follower lacks an entry");
         status.matched.insert(3, Some(LogIndex(5)));
         assert!(
             (4..=5).contains(&beats(&status, 5000)),
-            "all hear of the last commit"
+            "all learn the commit index"
         );
         assert_eq!(beats(&status, 10_000), 0);
         assert!(!elections.is_lively());
@@ -497,19 +497,19 @@ mod tests {
         };
         let mut decide = |now, status: &Status, heard_at| elections.decide(now, status, &heard(heard_at), 0);
         assert_eq!(decide(ms(0), &status, ms(0)), Some(Act::Beat));
-        assert_eq!(decide(ms(700), &status, ms(700)), Some(Act::StepDown), "stopped");
+        assert_eq!(decide(ms(700), &status, ms(700)), Some(Act::StepDown), "paused");
         status.serves = false;
         assert_eq!(
             decide(ms(750), &status, ms(750)),
             Some(Act::LeadAgain { term: 3 })
         );
-        assert_eq!(decide(ms(800), &status, ms(800)), None, "not at once again");
+        assert_eq!(decide(ms(800), &status, ms(800)), None, "no immediate retry");
         status.serves = true;
         assert_eq!(decide(ms(850), &status, ms(850)), None);
         for n in (900..=1800).step_by(50) {
             assert_ne!(decide(ms(n), &status, ms(850)), Some(Act::StepDown));
         }
-        assert_eq!(decide(ms(1851), &status, ms(850)), Some(Act::StepDown), "cut off");
+        assert_eq!(decide(ms(1851), &status, ms(850)), Some(Act::StepDown), "isolated");
         status.serves = false;
         assert_ne!(
             decide(ms(2300), &status, ms(850)),
@@ -532,12 +532,12 @@ mod tests {
         assert_eq!(decide(ms(700), &status), Some(Act::StepDown));
         status.serves = false;
         let again = Some(Act::LeadAgain { term: 3 });
-        assert_eq!(decide(ms(750), &status), again, "behind earlier entries");
+        assert_eq!(decide(ms(750), &status), again, "after earlier entries");
         status.last = Some(LogIndex(6));
         assert_eq!(decide(ms(1200), &status), Some(Act::Beat));
         assert_eq!(decide(ms(1650), &status), Some(Act::Beat));
         status.committed = status.last;
-        assert_eq!(decide(ms(2100), &status), again, "it was refused");
+        assert_eq!(decide(ms(2100), &status), again, "the blank entry was refused");
     }
 
     #[test]
@@ -561,11 +561,11 @@ mod tests {
         let mut decide = |now| elections.decide(now, &status, &heard(now), 0);
         assert_eq!(decide(ms(0)), None);
         assert_eq!(decide(ms(1000)), None);
-        assert_eq!(decide(ms(1050)), None, "another one may go first");
+        assert_eq!(decide(ms(1050)), None, "another candidate goes first");
         assert_eq!(
             decide(ms(1200)),
             Some(Act::Elect { pre: true }),
-            "it does not come"
+            "the leader never made contact"
         );
     }
 
@@ -580,7 +580,7 @@ mod tests {
         };
         assert_eq!(first(2, 0), Some(ms(1050)));
         assert_eq!(first(3, 0), Some(ms(1200)));
-        assert_eq!(first(3, 1), Some(ms(1050)), "another group has another first");
+        assert_eq!(first(3, 1), Some(ms(1050)), "another group has another first candidate");
     }
 
     #[test]
@@ -617,7 +617,7 @@ mod tests {
         assert_eq!(decide(&mut elections, ms(0)), None);
         assert_eq!(decide(&mut elections, ms(1000)), None);
         assert_eq!(decide(&mut elections, ms(1050)), Some(Act::Elect { pre: true }));
-        assert_eq!(decide(&mut elections, ms(1100)), None, "not at once again");
+        assert_eq!(decide(&mut elections, ms(1100)), None, "no immediate retry");
         assert_eq!(decide(&mut elections, ms(1450)), Some(Act::Elect { pre: true }));
     }
 

@@ -57,7 +57,7 @@ impl Mark {
         let damaged = || {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the position in a checkpoint is damaged",
+                "the applied state in a checkpoint is corrupt",
             )
         };
         let (rest, len) = rest.split_last_chunk::<4>().ok_or_else(damaged)?;

@@ -134,7 +134,7 @@ impl<T: Transport> Connection<T> {
         let response = Response::decode(answer).map_err(io::Error::other)?;
         response
             .reply
-            .ok_or_else(|| io::Error::other("an answer without content"))
+            .ok_or_else(|| io::Error::other("an empty response"))
     }
 
     /// Whether the entries up to `last` may be delayed for this follower. See [`LazyReplication::may_delay`].
@@ -188,7 +188,7 @@ impl<T: Transport> Connection<T> {
                 Reply::Whole(_) | Reply::Matching(_)
                     if conflicts.load(Ordering::Relaxed) != conflicts_before =>
                 {
-                    return Err(io::Error::other("the member has reported a conflict since"));
+                    return Err(io::Error::other("the member has reported a conflict in the meantime"));
                 }
                 _ => {}
             }
@@ -265,7 +265,7 @@ impl<Rt: AsyncRuntime, T: Transport> RaftNetworkV2<MemberTypes<Rt>> for Connecti
     ) -> Result<TransferLeaderResponse<MemberTypes<Rt>>, RPCError<MemberTypes<Rt>>> {
         match self.ask(Call::Hand(Hand::of(&request))).await {
             Ok(Reply::Handed(true)) => Ok(Ok(())),
-            Ok(_) => Err(away(&io::Error::other("the member does not take over"))),
+            Ok(_) => Err(away(&io::Error::other("the member refused the leadership transfer"))),
             Err(error) => Err(away(&error)),
         }
     }

@@ -16,7 +16,7 @@ pub fn agree(request: Bytes) -> io::Result<Bytes> {
     let request = Request::decode(request).map_err(io::Error::other)?;
     let call = request
         .call
-        .ok_or_else(|| io::Error::other("a request without content"))?;
+        .ok_or_else(|| io::Error::other("an empty request"))?;
     let reply = match call {
         Call::Append(_) => Reply::Whole(true),
         Call::Ask(ask) => Reply::granted(ask),

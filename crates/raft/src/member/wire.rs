@@ -160,7 +160,7 @@ impl Call {
         let request = Request::decode(request).map_err(io::Error::other)?;
         request
             .call
-            .ok_or_else(|| io::Error::other("a request without content"))
+            .ok_or_else(|| io::Error::other("an empty request"))
     }
 
     /// The server that the call names as its sender, and that server's term.
@@ -511,7 +511,7 @@ impl Lacks {
 
     /// Returns the leader's vote and the index of its checkpoint.
     pub(super) fn read(self) -> io::Result<(Vote, LogIndex)> {
-        let at = positions(self.at)?.ok_or_else(|| invalid("a checkpoint of nothing"))?;
+        let at = positions(self.at)?.ok_or_else(|| invalid("a snapshot notice without a log id"))?;
         Ok((Vote::of(vote(self.vote)?), Position::of(at).index))
     }
 }
@@ -522,7 +522,7 @@ impl Reply {
         match self {
             Self::Has(has) => Ok(Ok(has)),
             Self::Higher(higher) => Ok(Err(vote(Some(higher))?)),
-            _ => Err(invalid("the answer is to another question")),
+            _ => Err(invalid("the response does not match the request")),
         }
     }
 
@@ -553,7 +553,7 @@ impl Reply {
             Self::Conflict(_) => Ok(AppendEntriesResponse::Conflict),
             Self::Higher(higher) => Ok(AppendEntriesResponse::HigherVote(vote(Some(higher))?)),
             Self::Voted(_) | Self::Handed(_) | Self::Has(_) | Self::Here(_) => {
-                Err(invalid("the answer is to another question"))
+                Err(invalid("the response does not match the request"))
             }
         }
     }
@@ -586,7 +586,7 @@ impl Reply {
 
     pub(super) fn into_voted<Rt: AsyncRuntime>(self) -> io::Result<VoteResponse<MemberTypes<Rt>>> {
         let Self::Voted(told) = self else {
-            return Err(invalid("the answer is to another question"));
+            return Err(invalid("the response does not match the request"));
         };
         Ok(VoteResponse {
             vote: vote(told.vote)?,

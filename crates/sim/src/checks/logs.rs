@@ -53,13 +53,13 @@ impl Logs {
                 before: term,
             });
             if seen.content != content {
-                return Err(format!("group {group}: two entries are {at:?}"));
+                return Err(format!("group {group}: two different entries are at {at:?}"));
             }
             if let (Some(one), Some(other)) = (seen.before, term)
                 && one != other
             {
                 return Err(format!(
-                    "group {group}: {at:?} is behind entries of terms {one} and {other}"
+                    "group {group}: {at:?} follows entries of terms {one} and {other}"
                 ));
             }
             seen.before = seen.before.or(term);

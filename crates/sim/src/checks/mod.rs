@@ -52,7 +52,7 @@ impl Checks {
     /// Records the result of a check.
     pub(crate) fn hold(&self, held: Held) {
         if let Err(why) = held {
-            self.note(format_args!("BROKEN: {why}"));
+            self.note(format_args!("VIOLATION: {why}"));
             self.broken.lock().get_or_insert(why);
             self.is_broken.store(true, Ordering::Relaxed);
         }

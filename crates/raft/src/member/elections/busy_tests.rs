@@ -44,7 +44,7 @@ fn slow_rounds_are_no_suspension() {
     assert!(!steps_down(&[200, 400, 600, 800], 1000));
     assert!(
         steps_down(&[1050, 1800, 1850, 1900], 1950),
-        "it stood still between two rounds"
+        "the process was paused between two rounds"
     );
 }
 

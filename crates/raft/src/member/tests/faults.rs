@@ -40,7 +40,7 @@ fn votes_wait_for_the_appends_before_them() {
     assert!(!acknowledged_early::<disk::SimLog>(false));
     assert!(
         acknowledged_early::<disk::SimLog>(true),
-        "the scenario does not show the mistake"
+        "the scenario does not expose the bug"
     );
 }
 
@@ -71,7 +71,7 @@ fn a_member_without_its_disk_elects_no_leader_that_lacks_acknowledged_entries() 
     assert!(outlives_a_lost_disk(true));
     assert!(
         !outlives_a_lost_disk(false),
-        "the scenario does not show the mistake"
+        "the scenario does not expose the bug"
     );
 }
 
@@ -86,7 +86,7 @@ fn a_member_that_lost_its_disk_votes_again_once_it_has_everything() {
         world.start(lossy).await;
         assert!(world.member(lossy).unwrap().status().doubts);
         let doubts = || world.member(lossy).unwrap().status().doubts;
-        world.until("it has everything", || !doubts()).await;
+        world.until("recovery finishes", || !doubts()).await;
         let other = ALL.into_iter().find(|id| *id != lossy).unwrap();
         world.power_cut(other).await;
         world.publish_until_taken(b"two").await;

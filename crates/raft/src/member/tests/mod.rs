@@ -262,7 +262,7 @@ fn a_group_under_load_grows_and_shrinks() {
             changed.expect("the members change in time").unwrap();
             assert_eq!(member.status().members, members);
             world
-                .until("publishing goes on", || {
+                .until("publishing continues", || {
                     taken.load(Ordering::Relaxed) > before + 100
                 })
                 .await;

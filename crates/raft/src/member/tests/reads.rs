@@ -36,7 +36,7 @@ fn a_lease_ends_before_another_member_leads() {
         assert!(member.has_lease(term));
         assert!(!member.has_lease(term - 1));
         pass(ms(5000)).await;
-        assert!(!member.has_lease(term), "a quiet group has no heartbeats");
+        assert!(!member.has_lease(term), "an idle group has no heartbeats");
         member.renew_lease().await;
         assert!(member.has_lease(term));
 

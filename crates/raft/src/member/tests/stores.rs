@@ -267,7 +267,7 @@ fn votes_wait_for_the_appends_before_them_in_the_journal() {
     assert!(!faults::acknowledged_early::<StoreDisk>(false));
     assert!(
         faults::acknowledged_early::<StoreDisk>(true),
-        "the scenario does not show the mistake"
+        "the scenario does not expose the bug"
     );
 }
 

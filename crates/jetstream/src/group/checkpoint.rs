@@ -22,8 +22,8 @@ use crate::clock::Now;
 use crate::consumer::{Applied, Names, put, put_bytes, take, take_bytes};
 use crate::source::Position;
 
-/// Reserved key among the source positions, which stores `LateTtls::last`. No source has this
-/// key, and earlier versions preserve it.
+/// Reserved key among the source positions, which stores `LateTtls::last`. No source has this key, and earlier
+/// versions preserve it.
 const LATE_TTLS: &str = "";
 
 impl StreamGroup {

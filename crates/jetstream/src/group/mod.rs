@@ -14,8 +14,9 @@
 //! Consumers run ahead of the log. They deliver applied messages and process acks at once; their state changes are
 //! logged afterwards in batches, together with the removals that those acks cause.
 //!
-//! No pub ack or ack reply is sent before its entry is committed. A crash therefore loses only unconfirmed messages and
-//! acks, and the record of recent deliveries, which are then repeated.
+//! No pub ack or ack reply is sent before its entry is committed. A crash therefore loses only unconfirmed messages
+//! and acks, and the record of recent deliveries, which are then repeated. The exception is `persist_mode: async`,
+//! where messages count as committed before they are synced.
 
 mod admit;
 mod apply;

@@ -158,7 +158,7 @@ fn warn_of_foreign_data(folder: &Path) {
     for entry in entries.flatten() {
         if entry.path().join("streams").is_dir() && entry.file_name() != "streams" {
             tracing::warn!(
-                "{} holds streams in the format of nats-server, which are not read: `natterjack import` takes them over while both servers are stopped",
+                "{} holds streams in the format of nats-server, which are ignored: stop both servers and run `natterjack import` to migrate them",
                 entry.path().display()
             );
         }

@@ -176,7 +176,7 @@ impl Listener {
 
     /// Backs off after a connection has used a reserved descriptor.
     pub(crate) async fn pause_for_store(&mut self) {
-        self.pause("too many open files: the rest is kept for the store")
+        self.pause("too many open files: the remaining descriptors are reserved for the store")
             .await;
     }
 

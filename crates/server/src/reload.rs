@@ -131,10 +131,10 @@ pub(crate) fn prepare_tls(server: &Arc<Server>, tls: &Loaded) {
 /// Rejects changes to the cluster, WebSocket and gateway blocks that need a restart.
 fn check_links(server: &Server, fresh: &mut Settings) -> Result<(), String> {
     if !is_same_cluster(server, fresh) {
-        return Err("config reload not supported for cluster: it takes a restart".into());
+        return Err("config reload not supported for cluster: a restart is required".into());
     }
     if !is_same_websocket(server, fresh) {
-        return Err("config reload not supported for websocket: it takes a restart".into());
+        return Err("config reload not supported for websocket: a restart is required".into());
     }
     let before = server.gateways.get().map(|gateways| &gateways.options);
     Gateways::check_reload(before, fresh.gateways.as_ref()).map_err(|e| e.to_string())

@@ -15,7 +15,7 @@ pub(crate) fn tell(state: &str) {
     };
     let socket = socket.to_string_lossy();
     if let Err(error) = send(&socket, state) {
-        tracing::warn!("The service manager at {socket} cannot be told {state:?}: {error}");
+        tracing::warn!("Failed to send {state:?} to the service manager at {socket}: {error}");
     }
 }
 

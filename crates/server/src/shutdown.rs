@@ -27,7 +27,7 @@ pub(crate) type Deadline = [SyncSender<()>; 2];
 
 /// Exits the process after [`SHUTDOWN_TIMEOUT`]. Uses dedicated threads, since a hung disk can block every runtime
 /// worker and the log. The store then recovers as after a kill.
-#[expect(clippy::exit, reason = "the threads that hang cannot be joined")]
+#[expect(clippy::exit, reason = "hung threads cannot be joined")]
 pub(crate) fn set_deadline() -> Deadline {
     let after = |delay: Duration, action: fn()| {
         let (sender, cancelled) = sync_channel(0);
@@ -40,7 +40,7 @@ pub(crate) fn set_deadline() -> Deadline {
     };
     let log = after(SHUTDOWN_MAX.saturating_sub(LOG_MAX), || {
         tracing::error!(
-            "Shutdown does not finish within {SHUTDOWN_MAX:?}, probably because the disk hangs: exiting"
+            "Shutdown did not finish within {SHUTDOWN_MAX:?}, probably because the disk hangs: exiting"
         );
     });
     [log, after(SHUTDOWN_MAX, || std::process::exit(1))]

@@ -14,7 +14,7 @@ use crate::log::FATAL;
 pub(crate) fn vital(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-            tracing::error!(target: FATAL, "{name} ended by a panic: the server stops");
+            tracing::error!(target: FATAL, "{name} panicked: aborting the server");
             std::process::abort();
         }
     })
@@ -33,7 +33,7 @@ pub(crate) fn contained(
 fn guarded(task: impl Future<Output = ()>, clean_up: impl FnOnce()) -> impl Future<Output = ()> {
     AssertUnwindSafe(task).catch_unwind().map(|ended| {
         if ended.is_err() {
-            tracing::error!("A connection ended by a panic: please report it with the lines above");
+            tracing::error!("A connection task panicked: please report this with the lines above");
             clean_up();
         }
     })

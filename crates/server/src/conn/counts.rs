@@ -177,7 +177,7 @@ async fn measure(load: Load) -> Cost {
                 .map(|pair| pair.messages(&mut delivered))
                 .sum::<u64>();
         }
-        assert_eq!(got, expected, "messages came");
+        assert_eq!(got, expected, "messages received");
     }
     least
 }

@@ -44,7 +44,7 @@ pub(crate) async fn serve(server: Arc<Server>, conn: Arc<Conn>) {
 /// State of a connection's task.
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is a fact of its own about the input"
+    reason = "the flags are independent"
 )]
 pub(super) struct Task {
     pub(super) session: Session,

@@ -62,7 +62,7 @@ pub(crate) enum Backlog {
 #[derive(Debug, Default)]
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is a fact of its own about the queue"
+    reason = "the flags are independent"
 )]
 struct State {
     chunks: VecDeque<Chunk>,
@@ -396,7 +396,7 @@ mod tests {
         assert_eq!(
             late_since(false, &[10, 30, 70]),
             2,
-            "that was all: the next deadline"
+            "a new deadline starts once the first backlog is written"
         );
     }
 

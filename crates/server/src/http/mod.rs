@@ -58,7 +58,7 @@ fn tls_config(url: &HttpUrl, tls: Option<&Endpoint>) -> Result<ClientConfig, Str
             .material()
             .http
             .clone()
-            .ok_or_else(|| "this tls block is for a listener".into()),
+            .ok_or_else(|| "this tls block cannot be used for outbound connections".into()),
         Err(why) if url.tls => Err(why.clone()),
         // Plain HTTP must work on a system without root certificates.
         Err(_) => {
@@ -110,7 +110,7 @@ async fn send(request: RequestBuilder, bytes_max: usize) -> Result<Vec<u8>, Stri
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(cause)? {
         if body.len() + chunk.len() > bytes_max {
-            return Err("answer too long".into());
+            return Err("response too long".into());
         }
         body.extend_from_slice(&chunk);
     }

@@ -140,7 +140,7 @@ impl Writer {
             if queued == record.len()
                 && let dropped @ 1.. = self.shared.dropped_lines.swap(0, Ordering::Relaxed)
             {
-                let text = format!("Dropped {dropped} log lines that syslog did not take in time");
+                let text = format!("Dropped {dropped} log lines because syslog could not keep up");
                 self.deliver(&self.shared.record("WRN", &text));
             }
         }

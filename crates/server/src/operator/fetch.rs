@@ -160,7 +160,7 @@ async fn fetch(server: &Arc<Server>, key: &str) -> Result<(), String> {
             Err(why) if next == key => return Err(why),
             // The import stays inactive until its exporter is loaded.
             Err(why) => {
-                tracing::debug!("Account [{next}] is imported from: {why}");
+                tracing::debug!("Failed to fetch exporting account [{next}]: {why}");
                 continue;
             }
         };

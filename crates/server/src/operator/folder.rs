@@ -168,7 +168,7 @@ mod tests {
         assert!(folder.join(format!("{KEY}.jwt.deleted")).exists());
         save(&folder, KEY, "three", Some(1)).unwrap();
         make_room(&folder, "another", Some(1));
-        assert_eq!(token(&folder, KEY), None, "a cache forgets what is oldest");
+        assert_eq!(token(&folder, KEY), None, "a cache evicts its oldest JWT");
         save(&folder, KEY, "four", Some(1)).unwrap();
         expire(&folder, Duration::from_secs(1000));
         assert!(token(&folder, KEY).is_some());

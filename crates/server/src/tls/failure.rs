@@ -96,7 +96,7 @@ fn refusal(error: &Error) -> String {
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
         Error::InvalidMessage(InvalidMessage::InvalidServerName)
         | Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
-            "tls: the client's server name (SNI) is no valid host name; it must not include a port".into()
+            "tls: the client's server name (SNI) is not a valid host name; it must not include a port".into()
         }
         Error::DecryptError => "local error: tls: bad record MAC".into(),
         Error::PeerIncompatible(

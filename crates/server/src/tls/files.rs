@@ -70,16 +70,16 @@ fn private_key(path: &str, provider: &CryptoProvider) -> Result<Arc<dyn SigningK
     let failed = |why: &str| format!("tls: failed to parse private key ({path} {why})");
     if block.is_encrypted || block.kind.starts_with("ENCRYPTED") {
         return Err(failed(
-            "is encrypted, and nobody types its password at a start: write it without one by `openssl pkey` and let only \
+            "is encrypted, and the server cannot prompt for a password: decrypt it with `openssl pkey` and let only \
              the server read the file",
         ));
     }
     // The PEM label does not always match the key's format, so detect that from the content.
-    let key = PrivateKeyDer::try_from(block.der.as_slice()).map_err(|_| failed("is damaged"))?;
+    let key = PrivateKeyDer::try_from(block.der.as_slice()).map_err(|_| failed("is corrupt"))?;
     provider
         .key_provider
         .load_private_key(key.clone_key())
-        .map_err(|_| failed("is damaged, or of a kind or size that is not supported: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits"))
+        .map_err(|_| failed("is corrupt, or has an unsupported type or size: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA with 2048 to 8192 bits"))
 }
 
 /// Loads a certificate chain and its private key, and checks that they match.
@@ -96,8 +96,8 @@ pub(super) fn key_pair(pair: &KeyPair, provider: &CryptoProvider) -> Result<Arc<
                 .position(|certificate| fits(certificate) == Ok(true));
             let why = match other {
                 Some(at) => format!(
-                    "{key_file} belongs to certificate {} of {cert_file}: the server's own must come first, its issuers behind \
-                     it",
+                    "{key_file} belongs to certificate {} of {cert_file}: the server's certificate must come first, followed \
+                     by its issuers",
                     at + 1
                 ),
                 None => format!("{key_file} is not the key of {cert_file}"),
@@ -135,7 +135,7 @@ pub(super) fn authorities(path: &str) -> Result<Vec<CertificateDer<'static>>, St
     let blocks = pem::blocks(&file);
     let why = match &*blocks {
         [] => pem::why_none(path, &file),
-        blocks => format!("{path} has no certificate, but {}", kinds(blocks)),
+        blocks => format!("{path} has no certificate, only {}", kinds(blocks)),
     };
     let found: Vec<_> = blocks
         .into_iter()
@@ -167,7 +167,7 @@ pub(super) fn doubts(
         if before.is_some() && before != read(chain, at).map(|(_, subject)| subject) {
             let (at, other) = (at + 1, at);
             doubts.push(format!(
-                "{path}: certificate {at} is not that of the issuer of certificate {other}, and clients may refuse the chain"
+                "{path}: certificate {at} is not the issuer of certificate {other}, and clients may refuse the chain"
             ));
         }
     }

@@ -379,7 +379,7 @@ impl Endpoint {
     /// # Errors
     /// As [`Self::accept`].
     pub(crate) async fn connect_by(&self, raw: Raw<'_>, host: &str) -> Result<Session, Failure> {
-        let wrong = || rustls::Error::General(format!("{host:?} is no name of a server"));
+        let wrong = || rustls::Error::General(format!("{host:?} is not a valid server name"));
         let session = match (self.material().client.clone(), server_name(host)) {
             (Some(config), Some(name)) => ClientConnection::new(config, name),
             _ => Err(wrong()),

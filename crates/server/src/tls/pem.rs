@@ -85,7 +85,7 @@ pub(super) fn why_none(path: &str, file: &[u8]) -> String {
         [0x30, ..] if !file.is_ascii() => {
             format!("{path} is in DER form: `openssl` writes PEM with `-inform der -in {path} -out NEW.pem`")
         }
-        _ => format!("{path} has no whole block that begins with -----BEGIN"),
+        _ => format!("{path} has no complete block that begins with -----BEGIN"),
     }
 }
 

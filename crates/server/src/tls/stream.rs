@@ -36,7 +36,7 @@ impl Endpoint {
     ) -> io::Result<TlsStream<TcpStream>> {
         let name = server_name(host).ok_or_else(|| io::Error::other("invalid server name"))?;
         let config = self.material().client.clone();
-        let config = config.ok_or_else(|| io::Error::other("no server is connected to by this block"))?;
+        let config = config.ok_or_else(|| io::Error::other("this tls block cannot be used for outbound connections"))?;
         let connector = TlsConnector::from(config);
         let done = timeout(self.timeout(), connector.connect(name, stream)).await;
         self.admit(done.map_err(late)??.into()).await

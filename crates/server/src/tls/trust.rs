@@ -37,9 +37,9 @@ impl Authorities {
         if verifier.trusted().is_empty() {
             return Err(match ca_file {
                 Some(path) => {
-                    format!("failed to parse root ca certificate ({path} has none that can be used)")
+                    format!("failed to parse root ca certificate ({path} has no usable certificate)")
                 }
-                None => "no certificates of authorities: name a `ca_file`, since this system has none".into(),
+                None => "no root certificates found on this system: set `ca_file`".into(),
             });
         }
         Ok(Self {

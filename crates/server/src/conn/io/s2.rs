@@ -122,9 +122,9 @@ fn decode(input: &mut BytesMut, out: &mut BytesMut, enough: usize) -> io::Result
                 if size > BLOCK_MAX {
                     return Err(corrupt("a block is too large"));
                 }
-                minlz::decode(data).map_err(|_| corrupt("a block is damaged"))?
+                minlz::decode(data).map_err(|_| corrupt("a block is corrupt"))?
             }
-            _ => return Err(corrupt("a chunk of an unknown kind")),
+            _ => return Err(corrupt("unknown chunk type")),
         };
         if block.len() > BLOCK_MAX || checksum(&block) != u32::from_le_bytes(*sum) {
             return Err(corrupt("a checksum does not match"));
@@ -267,7 +267,7 @@ pub fn fuzz_s2(input: &[u8]) {
         (out, is_sound)
     };
     let whole = run(input, usize::MAX, BLOCK);
-    assert!(whole.0.len() < BLOCK + BLOCK_MAX, "more than one block too much");
+    assert!(whole.0.len() < BLOCK + BLOCK_MAX, "output exceeds the limit by more than one block");
     assert!(whole == run(input, 1, BLOCK), "chunking changed the outcome");
     let mut packed = Vec::new();
     encode(Level::Fast, input, &mut packed);

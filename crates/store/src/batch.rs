@@ -17,7 +17,8 @@ pub struct Batch {
     pub base_seq: Seq,
     /// Number of records.
     pub count: u32,
-    /// Whether a [`BatchBuilder`] made the records or they were checked on arrival, so that they need no check.
+    /// Whether the records were built by a [`BatchBuilder`] or verified on arrival, so that reads can skip their
+    /// checksums.
     is_intact: bool,
 }
 
@@ -30,7 +31,7 @@ impl PartialEq for Batch {
 impl Eq for Batch {}
 
 impl Batch {
-    /// Records that were read from disk.
+    /// Wraps unverified records that were read from disk.
     pub(crate) const fn read(body: Bytes, base_seq: Seq, count: u32) -> Self {
         Self {
             body,
@@ -40,7 +41,8 @@ impl Batch {
         }
     }
 
-    /// Checks records from another server: `None` unless there are `count` from `base_seq` on, all intact.
+    /// Verifies records from another server. Returns `None` unless `body` is exactly `count` intact records with
+    /// consecutive sequences from `base_seq`.
     #[must_use]
     pub fn received(body: Bytes, base_seq: Seq, count: u32) -> Option<Self> {
         let batch = Self::read(body, base_seq, count);
@@ -57,7 +59,7 @@ impl Batch {
         })
     }
 
-    /// The records with their offsets. Records from disk end at the first damaged one.
+    /// Iterates over the records and their offsets. For a batch read from disk, stops at the first damaged record.
     pub fn records(&self) -> impl Iterator<Item = (usize, RecordView<'_>)> {
         let view = if self.is_intact {
             RecordView::frame
@@ -68,12 +70,12 @@ impl Batch {
     }
 }
 
-/// Whether `body` is aligned as [`BatchBuilder`] does for long batches, so that it can be written without a copy.
+/// Whether `body` is aligned as [`BatchBuilder`] aligns large batches, so that it can be written without a copy.
 pub(crate) fn is_lent(body: &[u8]) -> bool {
     body.len() >= LENT_BYTES_MIN + DIRECT_BYTES && direct_start(body) == DIRECT_BYTES - BODY_AT
 }
 
-/// Part by which the expected length shrinks with every shorter batch.
+/// The size hint shrinks by one part in this many with every smaller batch.
 const EXPECTED_SHARE: usize = 8;
 
 /// Collects records into a [`Batch`].
@@ -84,12 +86,12 @@ pub struct BatchBuilder {
     lead: usize,
     base_seq: Seq,
     count: u32,
-    /// Length of recent long batches: reserved at once, since growing would copy the batch repeatedly.
+    /// Size of recent large batches. Reserved up front, since growing the buffer would copy the batch repeatedly.
     expected: usize,
 }
 
 impl BatchBuilder {
-    /// Appends a record; `false` when a part of it is too long to be written. Sequences must be consecutive.
+    /// Appends a record. Returns `false` if one of its fields is too long to encode. Sequences must be consecutive.
     pub fn push(&mut self, record: &NewRecord<'_>) -> bool {
         assert!(
             self.count == 0 || record.seq.0 == self.base_seq.0 + u64::from(self.count),
@@ -111,8 +113,8 @@ impl BatchBuilder {
         true
     }
 
-    /// Allocates the memory of a batch. A long one is aligned so that the journal can write it without a copy: right
-    /// after the head of a frame at the start of a page.
+    /// Allocates the buffer. For a large batch, the records start where the body of a page-aligned journal frame would,
+    /// so that the journal can write them without a copy.
     fn begin(&mut self) {
         if self.expected < LENT_BYTES_MIN {
             self.body.bytes.reserve(self.expected);
@@ -126,7 +128,7 @@ impl BatchBuilder {
         self.body.bytes.resize(self.lead, 0);
     }
 
-    /// Moves all records of `other`, which must follow directly, and leaves it empty.
+    /// Moves all records out of `other`, whose sequences must continue this builder's.
     pub fn append(&mut self, other: &mut Self) {
         if other.count == 0 {
             return;
@@ -174,7 +176,7 @@ impl BatchBuilder {
         let before = self.expected - self.expected / EXPECTED_SHARE;
         let len = buffer.bytes.len() - lead;
         self.expected = len.max(before);
-        // The batch stays in memory for a while, so a short one leaves its buffer.
+        // The batch stays in memory for a while, so a small one is copied out instead of pinning a large buffer.
         let body = if buffer.is_reused() && len >= LENT_BYTES_MIN {
             Bytes::from_owner(buffer).slice(lead..)
         } else if buffer.is_reused() || buffer.bytes.capacity() / 2 > len {
@@ -193,7 +195,7 @@ impl BatchBuilder {
     }
 }
 
-/// Content of an entry of a log.
+/// Body of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryBody {
     /// Messages.
@@ -202,12 +204,12 @@ pub enum EntryBody {
     Command(Bytes),
 }
 
-/// An entry that is committed.
+/// A committed log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
     /// Index in the group's log.
     pub index: LogIndex,
-    /// Its content.
+    /// Body of the entry.
     pub body: EntryBody,
 }
 

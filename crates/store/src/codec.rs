@@ -1,4 +1,5 @@
-//! Writes and reads fixed-width little-endian fields of small files. Reading never panics: missing fields are errors.
+//! Encodes and decodes the fixed-width little-endian fields of small files, and their checksummed envelope. Decoding
+//! never panics: a missing field is an error.
 
 use std::io;
 use std::path::Path;
@@ -34,7 +35,7 @@ impl Out {
     }
 }
 
-/// Reads fields; every method returns `None` after the end.
+/// Reads fields. Every method returns `None` if the input is too short.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct In<'a>(pub(crate) &'a [u8]);
 
@@ -76,7 +77,7 @@ impl<'a> In<'a> {
     }
 }
 
-/// Bytes of magic, length and checksum before a sealed content.
+/// Size of the envelope before a small file's content: magic, length and checksum.
 pub(crate) const SEAL_BYTES: usize = 24;
 
 /// Prepends magic, length and checksum to the content of a small file.
@@ -86,14 +87,14 @@ pub(crate) fn seal(magic: [u8; 8], content: &[u8]) -> Vec<u8> {
     seal_in_place(magic, out)
 }
 
-/// Allocates a file for content of `len` bytes after its seal, so that large ones are not copied.
+/// Allocates a file with space for the envelope and `len` bytes of content, so that large content is not copied again.
 pub(crate) fn to_be_sealed(len: usize) -> Out {
     let mut out = Vec::with_capacity(SEAL_BYTES + len);
     out.resize(SEAL_BYTES, 0);
     Out(out)
 }
 
-/// Seals content that was begun by [`to_be_sealed`].
+/// Fills in the envelope of a file started with [`begin_envelope`].
 pub(crate) fn seal_in_place(magic: [u8; 8], out: Out) -> Vec<u8> {
     let Out(mut file) = out;
     let len = (file.len() - SEAL_BYTES) as u64;
@@ -107,9 +108,9 @@ pub(crate) fn seal_in_place(magic: [u8; 8], out: Out) -> Vec<u8> {
     file
 }
 
-/// The content of a sealed file, if it is whole and intact.
+/// Returns the content of `file` if it has this `magic` and is complete and intact.
 pub(crate) fn unseal(magic: [u8; 8], file: &[u8]) -> Option<&[u8]> {
-    // Checked first, since other files need not be read.
+    // Check the magic first, to avoid checksumming files of another kind.
     file.starts_with(&magic).then(|| open(file)).flatten()
 }
 
@@ -123,8 +124,8 @@ fn open(file: &[u8]) -> Option<&[u8]> {
     (u64::from(hasher.finalize()) == crc).then_some(content)
 }
 
-/// Magic of an intact sealed file that is not in `known`: another version wrote it. Damage is excluded, since the
-/// checksum covers the magic.
+/// Returns the magic of an intact file if it is not in `known`, which means that another version wrote the file. It
+/// cannot be damage, since the checksum covers the magic.
 pub(crate) fn unknown_magic(known: &[[u8; 8]], file: &[u8]) -> Option<[u8; 8]> {
     let magic = *file.first_chunk::<8>()?;
     (!known.contains(&magic) && open(file).is_some()).then_some(magic)

@@ -1,4 +1,5 @@
-//! Collects reports of damage and failures for logs, health and metrics. Damaged files are kept aside, never deleted.
+//! Collects reports of damage and failures for logs, health checks and metrics. Damaged files are quarantined, never
+//! deleted.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,20 +10,20 @@ use parking_lot::Mutex;
 use crate::disk::Disk;
 use crate::ids::{GroupId, Seq};
 
-/// Reports kept at most.
+/// Maximum length of each list of reports.
 const REPORTS_MAX: usize = 1000;
 
-/// Extension of files that are set aside.
+/// Suffix of quarantined files.
 pub(crate) const ASIDE: &str = ".damaged";
 
-/// The name under which `path` is set aside.
+/// Returns the name that `path` has in quarantine.
 pub(crate) fn aside(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(ASIDE);
     path.with_file_name(name)
 }
 
-/// Keeps `text` unless the list is full.
+/// Appends `text` unless the list is full.
 fn keep(list: &Mutex<Vec<String>>, text: String) {
     let mut list = list.lock();
     if list.len() < REPORTS_MAX {
@@ -30,11 +31,11 @@ fn keep(list: &Mutex<Vec<String>>, text: String) {
     }
 }
 
-/// Everything found so far.
+/// Damage, warnings and notices reported since the store was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
     reports: Mutex<Vec<String>>,
-    /// Number of reports, from the first on, whose damage is repaired.
+    /// Number of leading reports whose damage has been repaired.
     healed: AtomicUsize,
     troubles: Mutex<Vec<String>>,
     remarks: Mutex<Vec<String>>,
@@ -56,14 +57,14 @@ impl Damage {
         self.lost.lock().clear();
     }
 
-    /// Reports damage that is found repeatedly, once.
+    /// Reports damage unless the same text was reported before.
     pub(crate) fn note_once(&self, text: String) {
         if !self.reports.lock().contains(&text) {
             self.note(text);
         }
     }
 
-    /// Reports a failed operation that will be repeated.
+    /// Reports a failed operation that will be retried.
     pub(crate) fn trouble(&self, text: String) {
         keep(&self.troubles, text);
     }
@@ -73,7 +74,7 @@ impl Damage {
         keep(&self.remarks, text);
     }
 
-    /// Takes harmless events since the last call.
+    /// Takes the notices since the last call.
     pub(crate) fn take_remarks(&self) -> Vec<String> {
         std::mem::take(&mut self.remarks.lock())
     }
@@ -101,17 +102,17 @@ impl Damage {
         }
     }
 
-    /// Reports of damage that is not repaired.
+    /// Returns the reports of unrepaired damage.
     pub(crate) fn reports(&self) -> Vec<String> {
         self.reports_from(self.healed.load(Ordering::Relaxed))
     }
 
-    /// Reports from the one with number `from` on.
+    /// Returns the reports from index `from` on.
     pub(crate) fn reports_from(&self, from: usize) -> Vec<String> {
         self.reports.lock().get(from..).unwrap_or_default().to_vec()
     }
 
-    /// Takes failures since the last call.
+    /// Takes the warnings since the last call.
     pub(crate) fn take_troubles(&self) -> Vec<String> {
         std::mem::take(&mut self.troubles.lock())
     }

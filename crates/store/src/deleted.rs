@@ -1,4 +1,4 @@
-//! Set of deleted slots of a segment, one bit each. Never shrinks.
+//! Bitmap of the deleted slots of a segment. Only truncation removes slots from it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ impl SlotSet {
         self.len
     }
 
-    /// Bytes of memory it takes.
+    /// Memory in use, bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.words.capacity() * size_of::<u64>()
     }
@@ -25,7 +25,7 @@ impl SlotSet {
             .is_some_and(|w| w >> (slot % 64) & 1 == 1)
     }
 
-    /// Adds a slot; `false` if it was there.
+    /// Adds a slot. Returns `false` if it was already present.
     pub(crate) fn insert(&mut self, slot: usize) -> bool {
         if self.contains(slot) {
             return false;

@@ -11,7 +11,7 @@ pub struct StoreStats {
     pub drained_bytes: u64,
 }
 
-/// Counters of these statistics.
+/// Atomic counters behind [`StoreStats`].
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     checkpoints: AtomicU64,

@@ -1,5 +1,5 @@
-//! Checks a closed store: every entry of the journal, every record, index and checkpoint. Describes damage and what can
-//! be kept. Changes nothing unless asked to.
+//! Checks a closed store: every journal entry, record, index and checkpoint. Reports damage and how much is
+//! recoverable. Only [`repair`] changes files.
 
 mod export;
 mod mend;
@@ -49,7 +49,7 @@ pub struct Report {
     pub damage: Vec<String>,
     /// Descriptions of repairs.
     pub repaired: Vec<String>,
-    /// Descriptions of files set aside after earlier damage, which is no damage any more.
+    /// Descriptions of files quarantined after earlier damage. They do not count as damage.
     pub aside: Vec<String>,
 }
 
@@ -61,10 +61,10 @@ impl Report {
     }
 }
 
-/// Checks the store in `root` without changes. An encrypted store needs its key.
+/// Checks the store in `root` without changing it. An encrypted store needs its key.
 ///
 /// # Errors
-/// When there is no store, or the disk cannot be read, or the key is missing or another. Damage is no error.
+/// When there is no store, the disk cannot be read, or the key is missing or wrong. Damage is not an error.
 pub fn check(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>) -> io::Result<Report> {
     let names = disk.list(root)?;
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
@@ -109,7 +109,7 @@ pub fn check(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>)
     Ok(report)
 }
 
-/// Folders of streams that `is_named` does not know, with their number of messages. Deleted streams are left out.
+/// Returns the folders and message counts of the streams for which `is_named` is false. Deleted streams are left out.
 ///
 /// # Errors
 /// As [`check`].
@@ -138,9 +138,9 @@ fn pool(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>) -> i
     Ok(Arc::new(Pool::new(vault.map(Arc::new), Arc::default())))
 }
 
-/// Checks the store in `root` and repairs what can be: rebuilds copies of checkpoints and indexes, removes interrupted
-/// writes, and sets damaged files aside. A missing segment that was set aside is restored, with its intact messages.
-/// Damaged messages stay damaged.
+/// Checks the store in `root` and repairs what it can: rebuilds checkpoint copies and indexes, discards torn writes,
+/// and quarantines damaged files. A missing segment is restored from quarantine, with its intact messages. Damaged
+/// messages stay damaged.
 ///
 /// # Errors
 /// As [`check`], and when the disk cannot be written.
@@ -184,7 +184,7 @@ pub fn repair(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>
             }
         }
     }
-    // Opening the store repairs the rest: it removes interrupted writes, and corrects single bits of the journal in
+    // Opening the store repairs the rest: it discards torn writes, and corrects single-bit errors of the journal in
     // memory.
     let options = StoreOptions {
         encryption: encryption.cloned(),
@@ -195,7 +195,7 @@ pub fn repair(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>
     Ok(report)
 }
 
-/// Folders whose name is the number of a group.
+/// Lists the folders in `dir` whose name is a group id.
 fn list_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     let mut names = disk.list(dir)?;
     names.retain(|n| u32::from_str_radix(n, 16).is_ok());
@@ -289,14 +289,14 @@ fn check_stream(
     Ok(())
 }
 
-/// Damaged subject runs of a checkpoint.
+/// Returns the damaged subject runs that `checkpoint` refers to.
 fn damaged_runs(disk: &Arc<dyn Disk>, pool: &Pool, dir: &Path, checkpoint: &Checkpoint) -> Vec<PathBuf> {
     let folder = RunFolder::new(disk, dir, Memory::new(0), pool.vault.clone());
     let learnt = checkpoint.learnt.as_ref();
     learnt.map_or_else(Vec::new, |learnt| learnt.subjects.check(&folder))
 }
 
-/// A segment as its checkpoint describes it, without its records.
+/// Builds a segment from its checkpoint entry, without its data.
 fn laid_out(entry: &SegmentEntry) -> Segment {
     let mut segment = Segment::new(entry.id());
     segment.slots = usize::try_from(entry.slots).unwrap_or(0);
@@ -309,14 +309,14 @@ fn laid_out(entry: &SegmentEntry) -> Segment {
     segment
 }
 
-/// Finds the records in a segment's data, whatever its index says.
+/// Finds a segment's records by scanning its data, ignoring its index.
 fn find_records(segment: &mut Segment) {
     let mut offsets = write::scan(&segment.data, segment.base, segment.len.max(RECORDS_AT));
     offsets.resize(segment.slots, crate::segment::HOLE);
     segment.offsets = crate::segment::Offsets::Ram(Arc::new(offsets));
 }
 
-/// Whether the index at `path` is damaged. One of an earlier version is not; the next start rebuilds it.
+/// Whether the index at `path` is damaged. An index of an earlier version is not; the next start rebuilds it.
 fn is_index_damaged(disk: &dyn Disk, pool: &Arc<Pool>, path: &Path, base: Seq) -> bool {
     let Ok(file) = read_file(disk, path).map(Bytes::from) else {
         return false;
@@ -351,7 +351,8 @@ fn check_records(segment: &mut Segment, path: &Path, report: &mut Report) {
     }
 }
 
-/// Checks a stream without a checkpoint. The journal has everything of a young one; an older one has only its segments.
+/// Checks a stream that has no checkpoint. That is harmless if the journal still has all its entries; otherwise only
+/// its segments are left.
 fn check_loose(
     disk: &dyn Disk,
     pool: &Arc<Pool>,

@@ -1,4 +1,4 @@
-//! The log of one group, and the checkpoints of groups without messages.
+//! The log of one unreplicated group, and the checkpoints of groups without messages.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,10 +21,10 @@ const GROUP_MAGIC: [u8; 8] = *b"NJGRUP01";
 const GROUP_NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 
 /// Reads the newest intact checkpoint of a group without messages, and whether any copy is unencrypted. Calls `damaged`
-/// for damaged copies.
+/// for each damaged copy.
 ///
 /// # Errors
-/// When one is of a format that this build does not know.
+/// When a copy has a format that this build does not know.
 pub(crate) fn read_group(
     disk: &dyn Disk,
     vault: Option<&seal::Vault>,
@@ -68,7 +68,7 @@ pub(crate) fn write_group(context: &Context, dir: &Path, applied: LogIndex, stat
         .try_for_each(|name| replace_file(disk, &dir.join(name), &file))
 }
 
-/// The log of one group.
+/// The log of one unreplicated group.
 #[derive(Debug)]
 pub struct Log {
     id: GroupId,
@@ -109,21 +109,21 @@ impl Log {
         }
     }
 
-    /// Its id.
+    /// The group's id.
     #[must_use]
     pub const fn id(&self) -> GroupId {
         self.id
     }
 
-    /// The owner's state at the checkpoint it was opened from.
+    /// The index and owner's state of the checkpoint that the group was opened from.
     #[must_use]
     pub const fn checkpoint(&self) -> Option<&(LogIndex, Bytes)> {
         self.checkpoint.as_ref()
     }
 
-    /// Returns the entries after the checkpoint, in order, which must be applied before the first append. Each is read
-    /// from the journal when its turn comes. If an entry that was intact at the start can no longer be read, the
-    /// iterator ends and the journal accepts nothing more, so that the next start finds everything unchanged.
+    /// Returns the entries after the checkpoint, in order. They must be applied before the first append. Entries are
+    /// read from the journal lazily. If one that was intact at start-up can no longer be read, the iterator ends and
+    /// the journal is poisoned, so that the next start finds everything unchanged.
     pub fn replay(&mut self) -> impl Iterator<Item = Committed> {
         self.checkpoint = None;
         let (context, id) = (Arc::clone(&self.context), self.id);
@@ -140,16 +140,16 @@ impl Log {
         })
     }
 
-    /// Appends an entry. `done` is called by the writing thread once it is durable, or has failed; entries become
-    /// durable in order. With `relaxed`, `done` is called once the entry is written, and the entry is synced within a
-    /// second, with the next that is not relaxed, or as [`StoreOptions::sync`] says.
+    /// Appends an entry. The writing thread calls `done` once the entry is durable or has failed; entries become
+    /// durable in order. With `relaxed`, `done` is called once the entry is written; the sync follows within a second,
+    /// with the next entry that is not relaxed, or as [`StoreOptions::sync`] specifies.
     ///
-    /// On a full disk messages are refused, and so are later ones, whose sequences depend on them, until
-    /// [`Log::resume`]. Commands are accepted while they fit the reserved space.
+    /// On a full disk messages are refused. Later messages, whose sequences depend on the refused ones, are refused too
+    /// until [`Log::resume`]. Commands are accepted while they fit in the reserved space.
     ///
     /// # Errors
-    /// [`AppendError`] when the journal accepts nothing, or when [`Log::replay`] has entries left: a new entry would be
-    /// mistaken for one of them, and lost. `done` is not called then.
+    /// [`AppendError`] when the journal is closed or poisoned, or when [`Log::replay`] has entries left: a new entry
+    /// would be mistaken for one of them, and lost. `done` is not called then.
     pub fn append(&self, body: EntryBody, relaxed: bool, done: Completion) -> Result<LogIndex, AppendError> {
         let left = self.left.load(Ordering::Relaxed);
         if left > 0 {
@@ -172,8 +172,8 @@ impl Log {
         Ok(index)
     }
 
-    /// Accepts messages again after refused ones. To be called when all completions have run: the next messages then
-    /// have the sequences of the refused ones.
+    /// Accepts messages again after a refusal. Call this once all completions have run; the next messages reuse the
+    /// sequences of the refused ones.
     pub fn resume(&self) {
         self.refused.store(false, Ordering::Release);
     }
@@ -190,7 +190,7 @@ impl Log {
         self.context.journal.queued_bytes() > self.context.queue_bytes_max
     }
 
-    /// Whether old journal files can be freed only after the group saves its state.
+    /// Whether the group pins old journal files, which can be freed only after it saves its state.
     #[must_use]
     pub fn is_pinning(&self) -> bool {
         self.context.journal.is_pinning(self.id)
@@ -211,7 +211,7 @@ impl Log {
                 });
     }
 
-    /// Releases all journal entries of the group, which was deleted.
+    /// Releases all journal entries of the group after it was deleted.
     pub fn release(&self) {
         self.context.journal.release(self.id, None);
     }

@@ -1,4 +1,4 @@
-//! Number types that must not be confused.
+//! Newtypes for sequences, log indexes and group ids, so that they cannot be confused.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,7 +26,7 @@ number! {
     LogIndex, u64
 }
 number! {
-    /// Number of a group, which has one log: a stream with its consumers, or the meta group.
+    /// Id of a group, which has one log: a stream with its consumers, or the meta group.
     GroupId, u32
 }
 
@@ -34,7 +34,7 @@ impl Seq {
     /// Before the first message.
     pub const ZERO: Self = Self(0);
 
-    /// The one behind it.
+    /// The next sequence.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -48,7 +48,7 @@ impl Seq {
 }
 
 impl LogIndex {
-    /// The one behind it.
+    /// The next index.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
@@ -58,12 +58,12 @@ impl LogIndex {
 /// A set of groups, stored as ranges.
 #[derive(Debug, Default)]
 pub(crate) struct GroupSet {
-    /// Last number of each range, by its first; ranges do not touch.
+    /// Maps the first id of each range to its last. Ranges are never adjacent.
     runs: BTreeMap<u32, u32>,
 }
 
 impl GroupSet {
-    /// Adds a group; `false` if it was there.
+    /// Adds a group. Returns `false` if it was already present.
     pub(crate) fn insert(&mut self, group: GroupId) -> bool {
         let number = group.0;
         let before = self.runs.range(..=number).next_back();

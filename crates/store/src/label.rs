@@ -1,5 +1,6 @@
-//! The label file identifies a stream if everything else is lost: it has the owner's text, and whether the stream was
-//! disowned. The text need not be synced; a disowned mark is, before the owner reports that the stream is gone.
+//! The label file, which identifies a stream if everything else is lost. It holds the owner's text and whether the
+//! stream was disowned. The text need not be synced. The disowned flag is synced before the owner reports the stream as
+//! deleted.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -11,7 +12,7 @@ use crate::disk::{Disk, read_file, replace_file};
 use crate::seal::{Vault, is_sealed, seal_file, unseal_file};
 
 const MAGIC: [u8; 8] = *b"NJLABL01";
-/// Its name in the stream's folder.
+/// File name in the stream's folder.
 const NAME: &str = "LABEL";
 
 /// Reads the owner's text from the label in a stream's `folder`, without opening the stream, which would apply the journal
@@ -47,7 +48,7 @@ impl Label {
         read_file(disk, &dir.join(NAME)).is_ok_and(|file| !is_sealed(&file))
     }
 
-    /// Writes the label, and syncs it if it is `to_last`.
+    /// Writes the label; with `durable`, atomically and with a sync.
     pub(crate) fn write(
         &self,
         disk: &dyn Disk,

@@ -1,6 +1,6 @@
-//! Finds subjects that match a filter with wildcards in sorted order, without visiting those in between. With
-//! `orders.*.open`, the next candidate after `orders.17.closed` is `orders.17.open`, and after that none that begins
-//! with `orders.17.`. Reads no file.
+//! Skip scan: finds the subjects that match a wildcard filter in a sorted list without visiting those in between. For
+//! `orders.*.open`, the next candidate after `orders.17.closed` is `orders.17.open`, and after that everything that
+//! starts with `orders.17.` is skipped. Does no I/O.
 
 use std::ops::Range;
 
@@ -60,7 +60,8 @@ pub(crate) fn next(filter: &Filter, text: &[u8], from: &mut Vec<u8>) -> Next {
     }
 }
 
-/// First index of `range` for which `is_before` is false, which is true for all before it. Starts near the beginning.
+/// Galloping search: returns the first index of `range` for which `is_before` is false. It must be true for all earlier
+/// indexes. Fastest when the result is near the start.
 pub(crate) fn seek(range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     let (mut start, mut step) = (range.start, 1);
     while start + step < range.end && is_before(start + step) {
@@ -119,7 +120,7 @@ mod tests {
     proptest! {
         #[test]
         fn leaps_pass_over_nothing(
-            // `-` comes before the dot, everything else behind it.
+            // `-` sorts before the dot, the letters after it.
             subjects in proptest::collection::btree_set("[ab-]{1,2}(\\.[ab-]{1,2}){0,3}", 0..60),
             filter in proptest::collection::vec(prop_oneof!["[ab-]{1,2}", Just("*".to_owned())], 1..5),
             is_open in any::<bool>(),

@@ -1,13 +1,14 @@
 //! A segmented message log with a shared journal: what is acknowledged is on disk.
 //!
 //! A [`Store`] is a directory. Each stream in it is a group: its entries (batches of messages, or commands in the owner's
-//! own encoding) go to one journal shared by all groups, which is forced to disk once for everything that waited. Applied
-//! messages are copied to segments in the background; a checkpoint then lets the journal's files be used again.
+//! own encoding) go to one journal shared by all groups, where one sync covers all queued entries (group
+//! commit). Applied messages are copied to segments in the background; a checkpoint then frees the journal's files.
 //!
 //! ```
 //! use std::sync::{Arc, mpsc};
 //! use natterjack_store::{
-//!     BatchBuilder, Committed, EntryBody, GroupId, NewRecord, OsDisk, Seq, Store, StoreOptions, StreamOptions, Unheard,
+//!     BatchBuilder, Committed, EntryBody, GroupId, IgnoreRemoved, NewRecord, OsDisk, Seq, Store, StoreOptions,
+//!     StreamOptions,
 //! };
 //!
 //! let folder = tempfile::tempdir().unwrap();
@@ -20,13 +21,13 @@
 //! let (sender, receiver) = mpsc::channel();
 //! let index = group.append(body.clone(), false, Box::new(move |outcome| sender.send(outcome).unwrap())).unwrap();
 //! receiver.recv().unwrap().unwrap(); // on disk
-//! stream.append(&Committed { index, body }, &mut Unheard);
+//! stream.append(&Committed { index, body }, &mut IgnoreRemoved);
 //! assert_eq!(stream.load(Seq(1)).unwrap().payload(), b"hello");
 //! store.shutdown();
 //! ```
 //!
-//! A replicated log also needs batches sequenced elsewhere, a suffix taken back, messages that stay while the stream goes
-//! on, and a checkpoint with the owner's state: see `examples/replicated.rs`.
+//! A replicated log also needs batches sequenced elsewhere, truncation, messages that stay readable while the stream
+//! changes, and a checkpoint with the owner's state: see `examples/replicated.rs`.
 
 mod batch;
 mod codec;

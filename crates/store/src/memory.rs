@@ -6,21 +6,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::subjects::BlockCache;
 
-/// A stream may use at most this part of the budget,
+/// A stream's subject table may use at most the budget divided by this.
 const STREAM_SHARE: usize = 8;
-/// and at most this much, bytes, since more would not make it faster.
+/// Absolute limit of a stream's subject table, bytes. More would not make it faster.
 pub(crate) const STREAM_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Size below which a subject table stays in memory while few streams share the budget, bytes.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
-/// The same for any number of streams, bytes.
+/// Size below which a subject table stays in memory however many streams there are, bytes.
 const SMALL_BYTES_MIN: usize = 4 * 1024;
-/// All small tables together may use this part of the budget.
+/// All small tables together may use the budget divided by this.
 const SMALL_SHARE: usize = 4;
-/// Histories of existing messages are read at once if they need at most this part.
+/// Histories of existing messages are built at once if they need at most the budget divided by this.
 const HISTORIES_SHARE: usize = 2;
-/// Part of the budget for the cache of index blocks.
+/// The cache of index blocks gets the budget divided by this.
 const CACHE_SHARE: usize = 8;
-/// Largest size of that cache, bytes: the operating system caches the files as well.
+/// Maximum size of the block cache, bytes. The page cache holds the files as well.
 const CACHE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Use of a store's memory budget.
@@ -29,11 +29,11 @@ pub struct MemoryUse {
     /// Memory in use, bytes: subject indexes and offsets of streams on disk, messages that are not in segments yet, and
     /// cached index blocks.
     pub bytes: usize,
-    /// Part of that used by cached index blocks, bytes.
+    /// The part of `bytes` used by cached index blocks.
     pub cached: usize,
     /// [`StoreOptions::memory_bytes_max`](crate::StoreOptions::memory_bytes_max).
     pub bytes_max: usize,
-    /// Streams on disk that share it.
+    /// Number of file streams that share the budget.
     pub streams: usize,
 }
 
@@ -85,7 +85,7 @@ impl Memory {
         }
     }
 
-    /// Whether all streams together take more than they may.
+    /// Whether the streams together exceed the budget.
     pub(crate) fn is_over(&self) -> bool {
         self.used.load(Ordering::Relaxed) > self.bytes_max
     }
@@ -123,8 +123,8 @@ impl Share {
         Self { of, bytes: 0 }
     }
 
-    /// Sets the stream's use: a table that could be written to disk, and everything else. Returns whether to write the
-    /// table.
+    /// Sets the stream's memory use: its subject `table`, which can spill to disk, and everything else. Returns whether
+    /// to spill the table.
     pub(crate) fn set(&mut self, table: usize, others: usize) -> bool {
         let bytes = table.saturating_add(others);
         let before = std::mem::replace(&mut self.bytes, bytes);
@@ -134,17 +134,17 @@ impl Share {
         table > (self.of.bytes_max / STREAM_SHARE).min(STREAM_BYTES_MAX) || self.is_too_much(table)
     }
 
-    /// Whether all streams together take more than they may.
+    /// Whether the streams together exceed the budget.
     pub(crate) fn is_over(&self) -> bool {
         self.of.is_over()
     }
 
-    /// Whether to write a table of this size to disk because the budget is exceeded.
+    /// Whether to spill a table of this size to disk because the budget is exceeded.
     pub(crate) fn is_too_much(&self, bytes: usize) -> bool {
         self.is_over() && bytes >= self.of.small_bytes()
     }
 
-    /// Limit for histories of subjects that are rebuilt at once.
+    /// Memory limit for building the histories of all subjects at once, bytes.
     pub(crate) fn histories_max(&self) -> usize {
         if self.is_over() {
             0

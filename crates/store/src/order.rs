@@ -1,4 +1,4 @@
-//! Sorts numbers by texts with common prefixes, such as subjects.
+//! Sorts ids by their texts, optimised for texts with long common prefixes, such as subjects.
 
 use std::cmp::Ordering;
 
@@ -8,7 +8,7 @@ const KEY_BYTES: usize = 8;
 /// Memory per item while sorting, bytes: its number twice, and its key.
 pub(crate) const ITEM_BYTES: usize = size_of::<(u64, u32)>() + size_of::<u32>();
 
-/// Length of the common start of `a` and `b`, bytes.
+/// Returns the length of the common prefix of `a` and `b`, bytes.
 pub(crate) fn shared(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! u32 len | u32 crc | u64 seq | i64 ts_ns | u32 headers_len | u16 subject_len | u16 flags | [u32 ttl_s] | subject | headers | payload | pad to 8
 //! ```
-//! The checksum covers the length and everything behind the checksum.
+//! The checksum covers the length and everything after the checksum.
 
 use bytes::Bytes;
 
@@ -62,7 +62,7 @@ pub struct NewRecord<'a> {
     pub payload: &'a [u8],
     /// [`flags`].
     pub flags: u16,
-    /// Time to live, seconds; 0 none, [`TTL_NEVER`] for ever.
+    /// Time to live in seconds: 0 for none, [`TTL_NEVER`] to never expire.
     pub ttl_s: u32,
 }
 
@@ -140,7 +140,7 @@ impl<'a> RecordView<'a> {
         (intact && view.is_consistent()).then_some(view)
     }
 
-    /// Reads the record at the start of `bytes` without its checksum; only its length is checked.
+    /// Reads the record at the start of `bytes` without verifying its checksum; only its length is checked.
     pub(crate) fn frame(bytes: &'a [u8]) -> Option<Self> {
         let len = usize::try_from(u32::from_le_bytes(field(bytes, 0))).ok()?;
         if !(FIXED_BYTES..=RECORD_BYTES_MAX).contains(&len) {
@@ -149,7 +149,7 @@ impl<'a> RecordView<'a> {
         bytes.get(..len).map(|bytes| Self { bytes })
     }
 
-    /// The record at the start of `bytes`, which was checked before.
+    /// Views the record at the start of `bytes`, which was verified before.
     pub(crate) fn trusted(bytes: &'a [u8]) -> Self {
         Self::frame(bytes).unwrap_or(RecordView { bytes })
     }
@@ -158,7 +158,7 @@ impl<'a> RecordView<'a> {
         self.body_at() + self.subject_len() + self.headers_len() <= self.bytes.len()
     }
 
-    /// Its length with padding.
+    /// Length of the record with padding.
     #[must_use]
     pub const fn stride(self) -> usize {
         padded(self.bytes.len())
@@ -230,7 +230,7 @@ impl<'a> RecordView<'a> {
     }
 }
 
-/// A stored message: its record, pinned. Cheap to clone.
+/// A stored message, which keeps the memory of its record alive. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     record: Bytes,
@@ -244,7 +244,7 @@ impl Message {
         Some(Self { record })
     }
 
-    /// The message whose checked record is at the start of `record`.
+    /// Wraps the already verified record at the start of `record`.
     pub(crate) const fn trusted(record: Bytes) -> Self {
         Self { record }
     }
@@ -297,7 +297,7 @@ impl Message {
             .unwrap_or_default()
     }
 
-    /// The same, sharing the record's memory.
+    /// Like [`Self::body`], but shares the record's memory.
     #[must_use]
     pub fn body_shared(&self) -> Bytes {
         self.record.slice_ref(self.body())
@@ -309,7 +309,7 @@ impl Message {
         self.view().flags()
     }
 
-    /// Time to live, seconds; 0 none, [`TTL_NEVER`] for ever.
+    /// Time to live in seconds: 0 for none, [`TTL_NEVER`] to never expire.
     #[must_use]
     pub fn ttl_s(&self) -> u32 {
         self.view().ttl_s()

@@ -1,4 +1,4 @@
-//! Opens replicated streams and groups, whose entries come from the group's leader. Knows no elections.
+//! Opens replicated streams and groups, whose entries come from the group's leader. Knows nothing of elections.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -14,7 +14,7 @@ use crate::member::{Found, Log, MemberLog};
 use crate::store::Store;
 use crate::traits::MsgStore;
 
-/// State of replicas in the journal, beside their entries.
+/// Recovered state of all replicas, apart from their entries.
 #[derive(Debug)]
 pub(crate) struct Members {
     pub(crate) heads: HashMap<GroupId, ReplicaHead>,
@@ -22,7 +22,7 @@ pub(crate) struct Members {
     pub(crate) damaged: HashSet<GroupId>,
     /// Whether entries of unknown groups are lost.
     pub(crate) has_gap: bool,
-    /// Last frame that an earlier start found to be possibly lost: heads up to there may be outdated.
+    /// Highest LSN that a recovery found to be possibly lost. Hard states up to it may be outdated.
     pub(crate) lost: u64,
 }
 
@@ -44,8 +44,8 @@ enum Kind {
     Unreplicated,
 }
 
-/// Options of a replica, which stores messages on disk even for a stream in memory: without checkpoints its log could
-/// never be released. Messages are still counted as in memory.
+/// Returns the options for a replica, which stores messages on disk even for a memory stream: without checkpoints its
+/// log could never be purged. Message sizes are still accounted as for memory storage.
 fn on_disk(options: &StreamOptions) -> StreamOptions {
     StreamOptions {
         storage: Storage::File,
@@ -54,11 +54,13 @@ fn on_disk(options: &StreamOptions) -> StreamOptions {
 }
 
 impl Store {
-    /// Takes the journal entries of a replica; `was_alone` if they may be those of a stream without replicas.
+    /// Takes the recovered journal entries of a replica. With `was_unreplicated`, they may be those of an unreplicated
+    /// stream.
     fn find_member(&self, id: GroupId, was_alone: bool) -> Found {
         let head = self.members.heads.get(&id).cloned();
         let entries = self.recovered.lock().remove(&id).unwrap_or_default();
-        // A head is written before a replica's first entry. `NEWEST` may not list the file that had it.
+        // A hard state is written before a replica's first entry, so it must have been lost. `NEWEST` may not list its
+        // file.
         let has_lost_head = !was_alone && head.is_none() && !entries.is_empty();
         Found {
             was_alone: was_alone && head.is_none(),
@@ -113,7 +115,7 @@ impl Store {
         self.open_member(id, options, Kind::Sole)
     }
 
-    /// Continues a stream without replicas as a replica. Otherwise as [`Store::open_member_stream`].
+    /// Opens an unreplicated stream and converts it to a replica. Otherwise as [`Store::open_member_stream`].
     ///
     /// # Errors
     /// As [`Store::open_stream`].
@@ -173,7 +175,7 @@ impl Store {
         Ok(self.new_member(id, checkpoint, self.find_member(id, false)))
     }
 
-    /// Removes a replicated group without messages, after the checkpoints that are being written.
+    /// Removes a replicated group without messages, after its queued checkpoints have finished.
     pub fn remove_group(&self, id: GroupId) {
         let (context, dir) = (Arc::clone(self.context()), self.group_dir(id));
         self.recovered.lock().remove(&id);

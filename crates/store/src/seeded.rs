@@ -1,5 +1,4 @@
-//! Deliberate mistakes that simulations switch on to test their own checks. In other builds [`has`] is constantly
-//! false.
+//! Seeded bugs (mutants) that simulations enable to test their own checks. In other builds [`has`] is always false.
 
 #[cfg(sim)]
 use std::cell::Cell;
@@ -9,13 +8,13 @@ thread_local! {
     static MADE: Cell<Option<&'static str>> = const { Cell::new(None) };
 }
 
-/// Enables only the mistake `name` in this thread.
+/// Enables the mutant `name` on this thread, and disables any other.
 #[cfg(sim)]
 pub fn make(name: Option<&'static str>) {
     MADE.set(name);
 }
 
-/// Whether the mistake `name` is enabled.
+/// Whether the mutant `name` is enabled.
 #[cfg(sim)]
 #[must_use]
 pub fn has(name: &str) -> bool {

@@ -1,14 +1,14 @@
-//! Reuses buffers for messages on their way to the disk. An allocator keeps freed memory for each thread and for a while;
-//! streams move between threads, so it would hold several times the memory that is in use.
+//! A pool of buffers for messages on their way to disk. The allocator caches freed memory per thread for a while, and
+//! streams move between threads, so it would hold several times the memory in use.
 
 use parking_lot::Mutex;
 
 /// Capacity of a buffer, bytes: a full entry of a stream, one more message of some KiB, and room for alignment.
 pub(crate) const BUFFER_BYTES: usize = 160 * 1024;
-/// Most buffers that wait for reuse.
+/// Maximum number of free buffers in the pool.
 const SPARES_MAX: usize = 64;
 
-/// Buffers of the process.
+/// The process-wide pool.
 static SPARES: Spares = Spares::new();
 
 #[derive(Debug)]
@@ -18,7 +18,7 @@ struct State {
     taken: usize,
 }
 
-/// Free buffers, kept for as long as another is in use.
+/// Free buffers, which are kept only while at least one buffer is in use.
 #[derive(Debug)]
 struct Spares(Mutex<State>);
 
@@ -58,7 +58,7 @@ impl Spares {
     }
 }
 
-/// Bytes whose memory may be reused. The default is empty, and is not reused.
+/// A byte buffer that may belong to a pool. The default is empty and not pooled.
 #[derive(Debug, Default)]
 pub struct Buffer {
     /// The content.
@@ -67,7 +67,8 @@ pub struct Buffer {
 }
 
 impl Buffer {
-    /// An empty buffer of 160 KiB, which is reused after it is dropped unless its capacity has changed.
+    /// Takes an empty buffer of 160 KiB from the pool. It returns to the pool when dropped, unless its capacity has
+    /// changed.
     #[must_use]
     pub fn reused() -> Self {
         SPARES.take()

@@ -81,11 +81,11 @@ pub(crate) struct Context {
     closing: OnceLock<Instant>,
 }
 
-/// Longest time spent at shutdown on work that only speeds up the next start.
+/// Maximum time spent at shutdown on work that only speeds up the next start.
 const CLOSING_MAX: Duration = Duration::from_millis(500);
 
 impl Context {
-    /// Whether that time is over at shutdown: the journal has everything that checkpoints lack.
+    /// Whether [`SHUTDOWN_TIMEOUT`] has elapsed. Checkpoints are skipped then: the journal has everything they lack.
     pub(crate) fn is_hurried(&self) -> bool {
         self.closing
             .get()
@@ -123,13 +123,13 @@ pub struct Store {
     pub(crate) recovered: Arc<Mutex<HashMap<GroupId, Vec<Waiting>>>>,
     /// Groups that may have entries in the journal: found at the start, or created since.
     used: Arc<Mutex<GroupSet>>,
-    /// Groups with emptied entries in the journal.
+    /// Groups with securely erased entries in the journal.
     erased: Arc<HashSet<GroupId>>,
-    /// State of replicas in the journal, beside their entries.
+    /// Recovered state of all replicas, apart from their entries.
     pub(crate) members: Arc<Members>,
     /// Opened groups, whose journal entries were handed out.
     opened: Arc<Mutex<HashSet<GroupId>>>,
-    /// First number that is free of stream folders, including those set aside.
+    /// Lowest id above those of all stream folders, including quarantined ones.
     free: u32,
     /// Whether messages after the journal's last entries may be missing.
     is_cut: bool,
@@ -142,11 +142,11 @@ pub fn stream_folder(root: &Path, id: GroupId) -> PathBuf {
 }
 
 impl Store {
-    /// Opens the store in `root`, creates it if missing, and reads its journal.
+    /// Opens the store in `root`, creates it if missing, and recovers its journal.
     ///
     /// # Errors
-    /// When the disk cannot be read or written, or the store is encrypted and [`StoreOptions::encryption`] does not open it;
-    /// nothing is changed then. Damage is no error: see [`Store::health`].
+    /// When the disk cannot be read or written, or [`StoreOptions::encryption`] does not decrypt the store; nothing is
+    /// changed then. Damage is not an error: see [`Store::health`].
     pub fn open(disk: Arc<dyn Disk>, root: &Path, options: &StoreOptions) -> io::Result<Self> {
         Self::open_as(disk, root, options, false)
     }
@@ -165,8 +165,7 @@ impl Store {
         self.context.journal.step();
     }
 
-    /// Offers small rounds of the journal to `borrower` while the disk syncs quickly. Only a store's first borrower gets
-    /// offers.
+    /// Offers small journal rounds to `committer` while syncs are fast. Only a store's first committer gets offers.
     #[must_use]
     pub fn lend_rounds(&self, borrower: Box<dyn crate::Borrower>) -> crate::Rounds {
         self.context.journal.lend(borrower)
@@ -186,7 +185,7 @@ impl Store {
         }
         let damage = Arc::new(Damage::default());
         if options.encryption.is_some() && !keys_exist(disk.as_ref(), root)? {
-            // Without the file KEYS, encrypted files are unreadable; that must be reported before a new key is made.
+            // Without `KEYS`, encrypted files are unreadable. Report that before a new key is created.
             recover::refuse_sealed(disk.as_ref(), &journal_dir)?;
         }
         let vault = open_vault(disk.as_ref(), root, options.encryption.as_ref(), &damage)?.map(Arc::new);
@@ -247,8 +246,8 @@ impl Store {
             }),
             opened: Arc::default(),
             free: numbers.into_iter().max().map_or(0, |last| last.saturating_add(1)),
-            // Acknowledged messages reach the journal before a segment, so messages in segments prove that the journal
-            // lost some.
+            // Acknowledged messages reach the journal before a segment, so messages that only segments have prove a
+            // loss.
             is_cut: has_lost || recovered.is_blank && options.sync == SyncMode::Always,
         })
     }
@@ -257,7 +256,6 @@ impl Store {
         &self.context
     }
 
-    /// The folder of all streams.
     pub(crate) fn streams_dir(&self) -> PathBuf {
         self.root.join("streams")
     }
@@ -278,7 +276,6 @@ impl Store {
         &self.context.pool
     }
 
-    /// Reports damage.
     pub(crate) fn report(&self, text: String) {
         self.context.damage.note(text);
     }
@@ -287,18 +284,18 @@ impl Store {
         Label::read(self.disk(), self.vault(), &self.stream_dir(id))
     }
 
-    /// The lowest number above all groups that may have journal entries and all streams with a folder.
+    /// Returns the lowest id above all groups that may have journal entries and all streams with a folder.
     #[must_use]
     pub fn next_group(&self) -> GroupId {
         let last = self.used.lock().last();
         GroupId(last.map_or(0, |last| last.0.saturating_add(1)).max(self.free))
     }
 
-    /// Creates a stream. Its number must have no journal entries, like that of [`Store::next_group`]: entries of a
-    /// deleted stream, or of one that was never announced, would be taken for those of the new one.
+    /// Creates a stream. Its id must have no journal entries, like that from [`Store::next_group`]: entries of a
+    /// deleted or never announced stream would be mistaken for the new stream's.
     ///
     /// # Errors
-    /// [`AlreadyExists`](io::ErrorKind::AlreadyExists) when the journal may hold entries of it, and as the disk says.
+    /// [`AlreadyExists`](io::ErrorKind::AlreadyExists) when the journal may hold entries for `id`, and on an I/O error.
     pub fn create_stream(
         &self,
         id: GroupId,
@@ -338,7 +335,7 @@ impl Store {
         Ok(log)
     }
 
-    /// Removes or sets aside another stream's folder with this number.
+    /// Removes or quarantines the folder of another stream with this id.
     fn clear(&self, id: GroupId) -> io::Result<()> {
         let others: Vec<GroupId> = self.streams()?.into_iter().filter(|other| *other != id).collect();
         for stray in self.strays(&others)? {
@@ -351,14 +348,14 @@ impl Store {
     /// first append.
     ///
     /// # Errors
-    /// [`AlreadyExists`](io::ErrorKind::AlreadyExists) when it was opened before, as that took what the journal held;
-    /// [`Unsupported`](io::ErrorKind::Unsupported) when another version wrote it; and as the disk says.
+    /// [`AlreadyExists`](io::ErrorKind::AlreadyExists) when it was opened before, which consumed its recovered entries;
+    /// [`Unsupported`](io::ErrorKind::Unsupported) when another version wrote it; and on an I/O error.
     pub fn open_stream(&self, id: GroupId, options: &StreamOptions) -> io::Result<(Log, Box<dyn MsgStore>)> {
         self.open_with(id, options, self.is_cut)
     }
 
-    /// Opens a stray stream, see [`Store::strays`]. Works like [`Store::open_stream`], but the journal may be another
-    /// one, so segments provide messages that it lacks.
+    /// Opens a stray stream, see [`Store::strays`]. Works like [`Store::open_stream`], but the journal may not be the
+    /// one that the stream was written with, so messages that it lacks are recovered from segments.
     ///
     /// # Errors
     /// As [`Store::open_stream`].
@@ -409,7 +406,7 @@ impl Store {
             opened.log.recall_label(&label.text);
             let is_readable = self.vault().is_some() && Label::is_plain(self.disk(), &dir);
             if label.is_disowned || is_readable {
-                // Its owner knows the stream after all, or the store is encrypted now.
+                // The owner opened a disowned stream after all, or the store is encrypted now.
                 label.is_disowned = false;
                 label.write(self.disk(), self.vault(), &dir, true)?;
             }
@@ -466,12 +463,12 @@ impl Store {
         Log::new(&self.context, id, self.group_dir(id), checkpoint, entries)
     }
 
-    /// Removes everything that belongs to no group in `known`, which may be opened later: disowned streams, see
-    /// [`Store::disown`], and journal entries of unknown groups. Other unknown streams with messages are set aside and
-    /// reported; [`Store::strays`] finds them before.
+    /// Removes everything that belongs to no group in `known`, the groups that may be opened later: disowned streams
+    /// (see [`Store::disown`]) and journal entries. Other unknown streams with messages are quarantined and reported;
+    /// call [`Store::strays`] first to adopt them.
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     pub fn retain(&self, known: &[GroupId]) -> io::Result<()> {
         for (id, _) in self.recovered.lock().extract_if(|id, _| !known.contains(id)) {
             self.context.journal.release(id, None);
@@ -482,10 +479,10 @@ impl Store {
         Ok(())
     }
 
-    /// Numbers of all streams with a folder.
+    /// Returns the ids of all streams with a folder.
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     pub fn streams(&self) -> io::Result<Vec<GroupId>> {
         let names = self.disk().list(&self.streams_dir())?;
         let mut ids: Vec<GroupId> = names
@@ -514,19 +511,19 @@ impl Store {
         }
     }
 
-    /// Descriptions of damage, from the report with number `from` on.
+    /// Returns the damage reports from index `from` on.
     #[must_use]
     pub fn damage(&self, from: usize) -> Vec<String> {
         self.context.damage.reports_from(from)
     }
 
-    /// Marks the first `count` reports of [`Self::damage`] as repaired, because other servers have provided the lost
-    /// data. No messages may be damaged then.
+    /// Marks the first `count` reports of [`Self::damage`] as repaired, because other servers have supplied the lost
+    /// data. No damaged messages may remain.
     pub fn heal(&self, count: usize) {
         self.context.damage.heal(count);
     }
 
-    /// Takes failures since the last call that are being repeated.
+    /// Takes the warnings since the last call: failed operations that are being retried.
     #[must_use]
     pub fn take_troubles(&self) -> Vec<String> {
         let mut troubles = self.context.journal.take_troubles();
@@ -534,7 +531,7 @@ impl Store {
         troubles
     }
 
-    /// Takes harmless events since the last call.
+    /// Takes the notices of harmless events since the last call.
     #[must_use]
     pub fn take_remarks(&self) -> Vec<String> {
         self.context.damage.take_remarks()
@@ -546,7 +543,7 @@ impl Store {
         self.context.journal.stats()
     }
 
-    /// Time for which entries have waited for the journal's disk; zero if none do.
+    /// Returns how long entries have been waiting for the journal's disk; zero if none are.
     #[must_use]
     pub fn writing_for(&self) -> Duration {
         self.context.journal.writing_for()
@@ -571,7 +568,7 @@ impl Store {
         self.context.journal.flush();
     }
 
-    /// Streams that should run their upkeep soon, whatever they have scheduled.
+    /// Returns the streams that should run their upkeep soon, regardless of their own schedule.
     #[must_use]
     pub fn calls(&self) -> Calls {
         if self.context.journal.is_full() || self.context.memory.is_over() {
@@ -580,8 +577,8 @@ impl Store {
         Calls::Of(self.context.journal.pinning())
     }
 
-    /// Flushes and ends all threads. Later appends are refused. Slow checkpoints are skipped: the next start reads the
-    /// journal instead.
+    /// Flushes and stops all threads. Later appends are refused. Slow checkpoints are skipped: the next start replays
+    /// the journal instead.
     pub fn shutdown(&self) {
         self.context.closing.get_or_init(Instant::now);
         self.flush();
@@ -590,7 +587,7 @@ impl Store {
     }
 }
 
-/// Numbers of the folders in `dir`, including those set aside.
+/// Returns the ids of the folders in `dir`, including quarantined ones.
 fn folder_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u32>> {
     let number = |name: &String| u32::from_str_radix(name.split('.').next()?, 16).ok();
     Ok(disk.list(dir)?.iter().filter_map(number).collect())

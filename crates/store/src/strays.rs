@@ -1,5 +1,5 @@
-//! Stray streams: stored, but unknown to the owner, after a partial restore of a backup or damage to the list of
-//! streams. Describes them so that the owner can adopt them, and sets the others aside. Removes only disowned and empty
+//! Stray streams: on disk but unknown to the owner, after a partial restore of a backup or damage to the catalog of
+//! streams. Describes them so that the owner can adopt them, and quarantines the rest. Removes only disowned and empty
 //! ones.
 
 use std::io;
@@ -16,13 +16,13 @@ use crate::log::{Checkpoint, read_loose, segments_in};
 use crate::segment::pool::Pool;
 use crate::store::Store;
 
-/// Extension of a stream's folder that was set aside because nothing names it.
+/// Suffix of a stray stream's quarantined folder.
 pub(crate) const UNNAMED: &str = ".unnamed";
 
 /// A stored stream that the owner does not know.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stray {
-    /// Its number.
+    /// The stream's group id.
     pub id: GroupId,
     /// The owner's text in its label; empty if there is none.
     pub label: Bytes,
@@ -33,13 +33,13 @@ pub struct Stray {
 }
 
 impl Store {
-    /// Releases the journal entries of a stream that nobody opens.
+    /// Releases the journal entries of a stream that will not be opened.
     pub(crate) fn release_stray(&self, id: GroupId) {
         self.recovered.lock().remove(&id);
         self.context().journal.release(id, None);
     }
 
-    /// Removes a stream that nobody opens.
+    /// Removes a stream that will not be opened.
     pub(crate) fn remove_stray(&self, id: GroupId) -> io::Result<()> {
         self.release_stray(id);
         self.disk().remove_dir_all(&self.stream_dir(id))
@@ -48,7 +48,7 @@ impl Store {
     /// Finds stored streams that are not in `known`, and removes disowned ones, see [`Store::disown`].
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     pub fn strays(&self, known: &[GroupId]) -> io::Result<Vec<Stray>> {
         let mut found = Vec::new();
         for id in self.streams()? {
@@ -69,7 +69,7 @@ impl Store {
     /// Describes a stream that is closed, once its files are written.
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     #[doc(hidden)]
     pub fn stray(&self, id: GroupId) -> io::Result<Stray> {
         describe(self.disk(), self.pool(), &self.stream_dir(id), id)
@@ -83,11 +83,11 @@ impl Store {
         Some(copies.ok()?.newest?.last_seq.0)
     }
 
-    /// Renames the stream's folder to set it aside, unless it is empty. Returns the new path. Reports the reason as
-    /// damage.
+    /// Quarantines the stream by renaming its folder, reports `why` as damage, and returns the new path. An empty
+    /// stream is removed instead.
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     pub fn set_aside(&self, stray: &Stray, why: &str) -> io::Result<Option<PathBuf>> {
         let dir = self.stream_dir(stray.id);
         let is_empty = stray.messages == 0
@@ -115,7 +115,7 @@ impl Store {
         Ok(Some(aside))
     }
 
-    /// Free name for a folder that is set aside, since an earlier one may exist.
+    /// Returns an unused name for a quarantined folder, since one with the same id may exist.
     fn free_name(&self, dir: &Path) -> io::Result<PathBuf> {
         let taken = self.disk().list(&self.streams_dir())?;
         let stem = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -129,7 +129,7 @@ impl Store {
     /// opens it. Returns when the mark is durable.
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     pub fn disown(&self, id: GroupId) -> io::Result<()> {
         let label = Label {
             is_disowned: true,
@@ -143,7 +143,7 @@ impl Store {
 pub(crate) fn describe(disk: &dyn Disk, pool: &Arc<Pool>, dir: &Path, id: GroupId) -> io::Result<Stray> {
     let vault = pool.vault.as_deref();
     let label = Label::read(disk, vault, dir).unwrap_or_default().text;
-    // An unreadable stream is not adopted but set aside unchanged.
+    // An unreadable stream is not adopted, but quarantined unchanged.
     let newest = Checkpoint::read(disk, vault, dir)
         .ok()
         .and_then(|copies| copies.newest);

@@ -70,10 +70,10 @@ pub enum LoadError {
     /// The sequence was never in the stream.
     #[error("no message found")]
     NotFound,
-    /// It was deleted.
+    /// The message was deleted.
     #[error("deleted message")]
     Deleted,
-    /// It is damaged.
+    /// The message is damaged.
     #[error("message is damaged")]
     Lost,
 }
@@ -83,10 +83,10 @@ pub trait Removed {
     /// Message `seq` on `subject` was removed.
     fn removed(&mut self, seq: Seq, subject: &[u8]);
 
-    /// Message `seq` of an entry is stored; removals until the next call are due to it.
+    /// Announces that message `seq` of an entry is being stored. It causes all removals until the next call.
     fn comes(&mut self, _seq: Seq) {}
 
-    /// Whether it needs each message. If not, a purge may remove many without a call.
+    /// Whether each removal must be reported. If not, a purge may remove many messages without a call.
     fn listens(&self) -> bool {
         true
     }
@@ -113,18 +113,18 @@ impl<F: FnMut(Seq, &[u8])> Removed for F {
 /// An expired message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Due {
-    /// Its sequence.
+    /// Sequence of the message.
     pub seq: Seq,
-    /// Whether its own TTL expired, and not the stream's age limit.
+    /// Whether the message's own TTL expired, rather than the stream's age limit.
     pub ttl: bool,
 }
 
-/// Number of messages still to come for a filter.
+/// Number of pending messages for a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PendingCount {
-    /// How many.
+    /// Number of matching messages.
     pub count: u64,
-    /// As of this sequence.
+    /// Last sequence that the count covers.
     pub up_to: Seq,
 }
 
@@ -133,7 +133,7 @@ pub struct PendingCount {
 #[error("too many results")]
 pub struct TooMany;
 
-/// Requests of upkeep to the owner.
+/// Result of [`MsgStore::upkeep`]: what the owner should do next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Upkeep {
     /// A checkpoint should be made.
@@ -146,7 +146,7 @@ pub struct Upkeep {
 pub trait MsgStore: Send + Debug {
     /// Applies committed messages. Reports messages that limits evict to `removed`.
     fn append(&mut self, entry: &Committed, removed: &mut dyn Removed);
-    /// Removes a message; `erase` also overwrites its bytes. `false` if it was not there.
+    /// Removes a message; `erase` also overwrites its bytes. Returns `false` if there was no such message.
     fn remove(&mut self, seq: Seq, erase: bool, removed: &mut dyn Removed) -> bool;
     /// Removes messages; returns how many.
     fn purge(&mut self, purge: &Purge, removed: &mut dyn Removed) -> u64;
@@ -158,7 +158,7 @@ pub trait MsgStore: Send + Debug {
     fn set_limits(&mut self, limits: Limits, removed: &mut dyn Removed);
     /// Sets whether new segments are compressed; existing ones are not changed. No effect in memory.
     fn set_compression(&mut self, on: bool);
-    /// Sets whether new messages are unlikely to be read, as on a follower. They may bypass the system's cache then.
+    /// Sets whether new messages are unlikely to be read, as on a follower. They may then bypass the page cache.
     fn set_unread(&mut self, _is_unread: bool) {}
 
     /// Current messages and bytes.
@@ -170,12 +170,12 @@ pub trait MsgStore: Send + Debug {
     fn load(&self, seq: Seq) -> Result<Message, LoadError>;
     /// First message from `from` on that matches `filter`.
     fn next(&self, filter: &FilterSet, from: Seq) -> Option<Message>;
-    /// Calls `each` with messages that match `filter` from `from` on, in order, until it has enough. Much cheaper than
+    /// Calls `each` with the messages from `from` on that match `filter`, in order, until it breaks. Much cheaper than
     /// repeated calls of [`MsgStore::next`].
     fn scan(&self, filter: &FilterSet, from: Seq, each: &mut dyn FnMut(Passing<'_>) -> ControlFlow<()>);
     /// Last message at or before `up_to` that matches `filter`.
     fn last_matching(&self, filter: &FilterSet, up_to: Seq) -> Option<Seq>;
-    /// The same, but faster if few subjects match and their messages are old.
+    /// Like [`MsgStore::last_matching`], but faster if few subjects match and their messages are old.
     fn last_passing(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
         self.last_matching(filter, up_to)
     }
@@ -206,14 +206,14 @@ pub trait MsgStore: Send + Debug {
 
     /// Starts and collects background work. Never waits for the disk.
     fn upkeep(&mut self, now_ns: i64) -> Upkeep;
-    /// When [`MsgStore::upkeep`] is next due if the stream does not change, wall clock nanoseconds; `None` for never.
-    /// Excludes running background work, and requests of the store to all streams: see
-    /// [`Store::calls`](crate::Store::calls).
+    /// When [`MsgStore::upkeep`] is next due if the stream does not change, in wall clock nanoseconds; `None` for
+    /// never. Excludes running background work and the store's own requests: see
+    /// [`Store::upkeep_request`](crate::Store::upkeep_request).
     fn next_upkeep_ns(&self) -> Option<i64> {
         Some(0)
     }
-    /// Has `wake` called from another thread whenever background work has ended, whose result [`MsgStore::upkeep`]
-    /// collects. Only the first call counts.
+    /// Registers `wake` to be called from another thread whenever a background job has finished, so that
+    /// [`MsgStore::upkeep`] can collect its result. Only the first registration takes effect.
     fn wake_with(&mut self, _wake: Wake) {}
     /// Whether a checkpoint at `applied` would make the next start noticeably faster.
     fn is_far_ahead(&self, _applied: LogIndex) -> bool {
@@ -229,13 +229,13 @@ pub trait MsgStore: Send + Debug {
     }
     /// Makes a checkpoint of everything up to `applied` and the owner's state, in the background.
     fn checkpoint(&mut self, applied: LogIndex, owner_state: Bytes);
-    /// Index of the last durable checkpoint. A replica gives 0 from a [truncation](Self::truncate) until a later
-    /// checkpoint is durable: the earlier one has other messages, even at the same index.
+    /// Index of the last durable checkpoint. A replica returns 0 from a [truncation](Self::truncate) until a later
+    /// checkpoint is durable: the earlier checkpoint has different messages, even at the same index.
     fn checkpointed(&self) -> LogIndex {
         LogIndex(0)
     }
     /// Takes a snapshot of the stream at `applied`, with the owner's state. Later changes do not affect the
-    /// [`Snapshot`], which any thread can read. Takes time by the number of segments, and copies no message.
+    /// [`Snapshot`], which any thread can read. Copies no message; the cost is proportional to the number of segments.
     fn snapshot(&mut self, applied: LogIndex, owner_state: Bytes) -> Snapshot;
     /// Whether every message was verified since the stream was opened, so that [`Self::lost`] has all damaged ones.
     fn is_verified(&self) -> bool {

@@ -63,7 +63,7 @@ impl Worker {
     }
 
     pub(crate) fn start() -> std::io::Result<Self> {
-        // unbounded: every stream has a few jobs in flight at most, and waits for them before it gives more.
+        // unbounded: each stream has only a few jobs in flight, and waits for them before it submits more.
         let (sender, receiver) = mpsc::channel::<Job>();
         let handle = std::thread::Builder::new().name("store".into()).spawn(move || {
             for job in receiver {
@@ -89,7 +89,7 @@ impl Worker {
         }
     }
 
-    /// Has `wake` called after every job of this handle.
+    /// Registers `wake` to be called after every job submitted through this handle.
     pub(crate) fn wake_with(&self, wake: Wake) {
         let _only_the_first = self.bell.0.set(wake);
     }
@@ -113,7 +113,7 @@ impl Worker {
         Outcome(slot)
     }
 
-    /// Waits until all jobs given so far have ended.
+    /// Waits until all jobs submitted so far have finished.
     pub(crate) fn drain(&self) {
         let (sender, receiver) = mpsc::sync_channel::<()>(1);
         let _slot = self.submit(move || {
@@ -131,7 +131,7 @@ impl Thread {
     fn stop(&self) {
         drop(self.sender.lock().take());
         let handle = self.handle.lock().take();
-        // The thread itself may drop the last reference; it ends by itself then.
+        // The worker thread itself may drop the last reference. It then exits without being joined.
         if let Some(handle) = handle.filter(|t| t.thread().id() != std::thread::current().id()) {
             let _panicked = handle.join();
         }

@@ -1,4 +1,5 @@
-//! A simulated disk after a crash: changes that were forced out, and any part of the others.
+//! Computes the state of a simulated disk after a crash: all synced changes, and an arbitrary subset of the unsynced
+//! ones.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,10 +7,10 @@ use std::path::{Path, PathBuf};
 use super::sim::Crash;
 use super::world::{Inode, Op, Tree};
 
-/// Writes are torn at multiples of this: less than any real disk, so that more can go wrong.
+/// Writes are torn at multiples of this size. It is smaller than any real sector, so that more can go wrong.
 const PIECE_BYTES: usize = 64;
 
-/// A small generator of numbers: the same seed, the same crash.
+/// A small deterministic random number generator: a seed always produces the same crash.
 #[derive(Debug)]
 struct Dice(u64);
 
@@ -27,14 +28,15 @@ impl Dice {
     }
 }
 
-/// Operations up to a crash.
+/// A disk's initial state and its operations up to a crash.
 #[derive(Debug)]
 pub(super) struct Image<'a> {
     tree: Tree,
     log: &'a [Op],
 }
 
-/// How a crash treats what was not forced out, drawn once a crash: disks that lose nearly all, nearly nothing, or tear.
+/// How a crash treats unsynced changes. Drawn once per crash, to model disks that lose nearly everything, lose nearly
+/// nothing, or tear writes.
 #[derive(Debug, Clone, Copy)]
 struct Mood {
     lose_one_in: u64,
@@ -76,7 +78,7 @@ impl<'a> Image<'a> {
         self.tidy()
     }
 
-    /// Which operations are forced out by a later one.
+    /// Returns, for each operation, whether a later sync made it durable.
     fn lasting(&self) -> Vec<bool> {
         let mut files: BTreeMap<Inode, bool> = BTreeMap::new();
         let mut folders: BTreeMap<&Path, bool> = BTreeMap::new();
@@ -107,7 +109,7 @@ impl<'a> Image<'a> {
         lasting
     }
 
-    /// Carries out an operation that was not forced out: wholly, in part, or not at all.
+    /// Applies an unsynced operation completely, partly, or not at all.
     fn perhaps(&mut self, op: &Op, mood: Mood, dice: &mut Dice, stopped: &mut BTreeMap<PathBuf, bool>) {
         let lost = dice.one_in(mood.lose_one_in);
         match op {
@@ -136,7 +138,7 @@ impl<'a> Image<'a> {
         let start = usize::try_from(at).unwrap_or(0);
         let mut from = 0;
         while from < data.len() {
-            // Pieces lie at their multiples in the file, not in the write.
+            // Tear at boundaries relative to the file, not to the write.
             let to = (PIECE_BYTES - (start + from) % PIECE_BYTES + from).min(data.len());
             if dice.one_in(2) {
                 self.tree.apply(&Op::Write {

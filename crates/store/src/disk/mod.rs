@@ -1,4 +1,5 @@
-//! The disk as the few operations the store needs, so that a failing one can stand in for it. Holds no policy.
+//! The few file system operations that the store needs, as traits, so that tests can substitute a failing disk.
+//! Contains no policy.
 
 mod crash;
 mod os;
@@ -18,88 +19,88 @@ pub use os::OsDisk;
 pub(crate) use os::is_crowded;
 pub use staging::HugePages;
 
-/// Zeros are written in pieces of this many bytes, so that other writes and syncs get in between.
+/// Zeros are written in chunks of this many bytes, so that other writes and syncs can interleave.
 const FILL_BYTES: usize = 256 * 1024;
 
-/// Direct writes, past the operating system's memory, are multiples of this, bytes: no disk has larger sectors, and no part
-/// of a page is written one way and the rest the other.
+/// Alignment of direct I/O, which bypasses the page cache, in bytes. No disk has larger sectors, and no page is written
+/// partly with direct and partly with buffered I/O.
 pub const DIRECT_BYTES: usize = 4096;
 
-/// A page of nothing.
+/// A page of zeros.
 pub(crate) static ZEROS: [u8; DIRECT_BYTES] = [0; DIRECT_BYTES];
 
-/// Slices of so many bytes or more are written from where they are, if that address allows a direct write, instead of being
-/// copied first.
+/// Minimum size of a slice that is written in place instead of being copied first, provided that it is aligned for
+/// direct I/O.
 pub(crate) const LENT_BYTES_MIN: usize = 64 * 1024;
 
 /// Files and folders.
 pub trait Disk: Send + Sync + Debug {
-    /// Makes a folder and those above it.
+    /// Creates a folder and its missing parents.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Names of the files in a folder; empty if there is no such folder.
+    /// Lists the names in a folder. A missing folder counts as empty.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Opens a file for reading and writing, making it if missing.
+    /// Opens a file for reading and writing, and creates it if missing.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens a file that must exist, for reading.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn open_existing(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Gives a file another name, replacing what has it.
+    /// Renames a file, replacing any file at `to`.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a folder and all in it.
+    /// Removes a folder and its contents.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Bytes that can still be written to the disk of `folder`; `None` where that is unknown.
+    /// Returns the free bytes of the disk that holds `folder`, or `None` if unknown.
     fn free_bytes(&self, _folder: &Path) -> Option<u64> {
         None
     }
 
-    /// Forces a folder's entries to disk.
+    /// Syncs a folder's entries to disk.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
 }
 
 /// An open file.
 pub trait DiskFile: Send + Sync + Debug {
-    /// Its length, bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether it is empty.
+    /// Whether the file is empty.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
@@ -107,44 +108,47 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file.
     ///
     /// # Errors
-    /// As the operating system says.
+    /// On an I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Writes all slices at `offset`.
     ///
     /// # Errors
-    /// As the operating system says; some bytes may be written.
+    /// On an I/O error; some bytes may have been written.
     fn write_at(&self, slices: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
 
-    /// Writes past what the operating system keeps in memory, or says that this cannot be done here: nothing is written then.
-    /// The place, and the length and address of each of `slices`, are multiples of [`DIRECT_BYTES`]. As with any other write it takes
-    /// [`DiskFile::sync_data`] for the bytes to last, and mappings show them at once. Nobody else may read or write through the
-    /// same open file meanwhile: a flag of that file selects it.
+    /// Writes with direct I/O, bypassing the page cache. Returns `false`, having written nothing, where that is
+    /// unsupported.
+    ///
+    /// The offset, and the length and address of each slice, must be multiples of [`DIRECT_BYTES`]. As with any write,
+    /// the bytes are durable only after [`DiskFile::sync_data`], and mappings show them at once. Nothing else may read
+    /// or write through the same open file meanwhile, because direct mode is a flag of the open file.
     ///
     /// # Errors
-    /// As the operating system says; some bytes may be written.
+    /// On an I/O error; some bytes may have been written.
     fn write_direct(&self, _slices: &mut [IoSlice<'_>], _offset: u64) -> io::Result<bool> {
         Ok(false)
     }
 
-    /// Forces data to disk, and of the metadata what reading it back needs.
+    /// Syncs the data, and the metadata needed to read it back, like `fdatasync`.
     ///
     /// # Errors
-    /// As the operating system says. After an error nothing written since the last success can be relied on.
+    /// On an I/O error. Nothing written since the last successful sync can be relied on then.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes the file at least `len` bytes long with space set aside, reading as zeros.
+    /// Preallocates the file to at least `len` bytes. The new space reads as zeros.
     ///
     /// # Errors
     /// When there is no space.
     fn reserve(&self, len: u64) -> io::Result<()>;
 
-    /// Makes the file `len` bytes long by writing zeros behind its end. Unlike space that is only set aside, what is written
-    /// into it later changes nothing but bytes: a sync then waits for no metadata, and for nobody else's data with it. Nobody
-    /// is to read these zeros: they go past the operating system's memory where they can, see [`Self::write_direct`].
+    /// Extends the file to `len` bytes by writing zeros. Unlike with [`Self::reserve`], later writes to this space
+    /// change no metadata, so their sync waits neither for metadata nor for other files' data that is committed with
+    /// it. The zeros are not meant to be read, so they bypass the page cache where possible, see
+    /// [`Self::write_direct`].
     ///
     /// # Errors
-    /// As the disk says.
+    /// On an I/O error.
     fn fill(&self, len: u64) -> io::Result<()> {
         let mut at = self.len()?;
         let mut zeros = staging::Staging::zeros(len.saturating_sub(at))?;
@@ -164,14 +168,15 @@ pub trait DiskFile: Send + Sync + Debug {
         Ok(())
     }
 
-    /// The first `len` bytes for reading. Later writes below `len` show through; the file must never shrink.
+    /// Maps the first `len` bytes for reading. Later writes below `len` are visible in the mapping. The file must never
+    /// shrink.
     ///
     /// # Errors
-    /// When the file is shorter, or as the operating system says.
+    /// When the file is shorter, or on an I/O error.
     fn map(&self, len: usize) -> io::Result<Bytes>;
 }
 
-/// Whether the disk is full, or what the user may take of it.
+/// Whether `error` means a full disk or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -179,8 +184,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Whether the cause of `error` is temporary: no space, no free file descriptors, locks or memory, or an interrupted call.
-/// The operation can then be retried, but the data of a failed sync may be lost all the same.
+/// Whether `error` is transient: no space, file descriptors, locks or memory, or an interrupted call. The operation can
+/// be retried, but the data of a failed sync may still be lost.
 pub(crate) fn passes(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let passing = [
@@ -197,22 +202,23 @@ pub(crate) fn passes(error: &io::Error) -> bool {
             .any(|e| error.raw_os_error() == Some(e.raw_os_error()))
 }
 
-/// Offset of the first byte in `buffer` that [`DiskFile::write_direct`] can write from. A short buffer may end before it.
+/// Returns the offset of the first byte in `buffer` that is aligned for [`DiskFile::write_direct`]. It may lie beyond
+/// the end of a short buffer.
 pub(crate) fn direct_start(buffer: &[u8]) -> usize {
     buffer.as_ptr().align_offset(DIRECT_BYTES).min(DIRECT_BYTES)
 }
 
-/// How many bytes are missing from `at` to the end of its page; 0 where a page begins.
+/// Returns the number of bytes from `at` to the next page boundary; 0 if `at` is on one.
 pub(crate) fn direct_rest(at: u64) -> usize {
     let missing = at.next_multiple_of(DIRECT_BYTES as u64) - at;
     usize::try_from(missing).unwrap_or(0)
 }
 
-/// Writes a small file so that after a crash either the old or the new content is there: temporary file, sync, rename,
-/// sync of the folder.
+/// Replaces a small file atomically, so that a crash leaves either the old or the new content: writes a temporary file,
+/// syncs it, renames it, and syncs the folder.
 ///
 /// # Errors
-/// As the operating system says.
+/// On an I/O error.
 pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     match disk.remove(&temporary) {
@@ -228,10 +234,10 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<
     disk.sync_dir(path.parent().unwrap_or(path))
 }
 
-/// Makes a folder whose name lasts, with those above it.
+/// Creates a folder and its missing parents durably.
 ///
 /// # Errors
-/// As the operating system says.
+/// On an I/O error.
 pub fn make_dir(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path
         .ancestors()
@@ -244,14 +250,14 @@ pub fn make_dir(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether there is a file or folder of this name.
+/// Whether a file or folder exists at `path`.
 pub(crate) fn is_listed(disk: &dyn Disk, path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     disk.list(parent(path))
         .is_ok_and(|names| names.iter().any(|n| *n == name))
 }
 
-/// The folder a name is in.
+/// Returns the folder that contains `path`.
 fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -263,7 +269,7 @@ fn parent(path: &Path) -> &Path {
 /// Reads a whole file.
 ///
 /// # Errors
-/// As the operating system says.
+/// On an I/O error.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     read_open(disk.open_existing(path)?.as_ref())
 }
@@ -271,7 +277,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
 /// Reads a whole open file.
 ///
 /// # Errors
-/// As the operating system says.
+/// On an I/O error.
 pub fn read_open(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     let len = usize::try_from(file.len()?).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     let mut content = vec![0; len];
@@ -280,7 +286,7 @@ pub fn read_open(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// The `len` bytes of an open file at `at`; `None` unless all of them can be read.
+/// Reads `len` bytes at offset `at`. Returns `None` unless all of them can be read.
 pub(crate) fn read_exact(file: &dyn DiskFile, at: u64, len: u64) -> Option<Vec<u8>> {
     let mut content = vec![0; usize::try_from(len).ok()?];
     let read = file.read_at(&mut content, at).ok()?;

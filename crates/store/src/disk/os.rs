@@ -1,4 +1,4 @@
-//! The operating system's disk.
+//! [`Disk`] on the operating system's file system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use super::{Disk, DiskFile};
 use crate::segment::map;
 
-/// Zeros are written in pieces of this size where the file system cannot set space aside.
+/// Size of each write of zeros where the file system cannot preallocate.
 const ZERO_BYTES: usize = 64 * 1024;
-/// Slices handed to one `pwritev`.
+/// Maximum number of slices per `pwritev`.
 const IOV_MAX: usize = 512;
 
 /// The real disk.
@@ -76,13 +76,13 @@ impl Disk for OsDisk {
     }
 }
 
-/// Mappings that the store has made in this process.
+/// Number of live mappings of all stores in this process.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
-/// Mappings that Linux lets a process have when nobody changed that.
+/// Linux's default for `vm.max_map_count`.
 const MAPPED_MAX: usize = 65_530;
 
-/// Whether so many files are mapped that no further one should stay mapped: the rest of the system's limit is for memory,
-/// threads, and short mappings.
+/// Whether so many files are mapped that no more should be mapped permanently. The rest of the system's limit is left
+/// for the allocator, threads and short-lived mappings.
 pub(crate) fn is_crowded() -> bool {
     static LIMIT: OnceLock<usize> = OnceLock::new();
     let limit = LIMIT.get_or_init(|| {
@@ -92,7 +92,7 @@ pub(crate) fn is_crowded() -> bool {
     MAPPED.load(Ordering::Relaxed) >= *limit
 }
 
-/// A mapping that is counted while it is there.
+/// A mapping that counts towards [`MAPPED`] until it is dropped.
 struct Counted(Bytes);
 
 impl Counted {
@@ -117,7 +117,7 @@ impl Drop for Counted {
 #[derive(Debug)]
 struct OsFile {
     file: File,
-    /// Locked while the file is in direct mode, which counts for all threads.
+    /// Held while the file is in direct mode, which applies to all threads.
     direct: Mutex<()>,
 }
 
@@ -129,7 +129,8 @@ impl OsFile {
         }
     }
 
-    /// Runs a read or write that is not aligned. Direct mode refuses it, so it is repeated after another thread's direct write.
+    /// Runs an unaligned read or write. Direct mode rejects it, so it is retried once another thread's direct write is
+    /// done.
     fn unaligned<T>(&self, mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         match call() {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -140,7 +141,7 @@ impl OsFile {
         }
     }
 
-    /// Whether what is written goes past the operating system's memory from now on; `false` if the system refuses that.
+    /// Turns `O_DIRECT` on or off. Returns `false` if the system refuses.
     fn set_direct(&self, on: bool) -> bool {
         use rustix::fs::{OFlags, fcntl_setfl};
         // The file was opened without any other flag that this call changes.
@@ -159,7 +160,7 @@ impl OsFile {
     }
 }
 
-/// Has `write` write the rest of `slices`, from `offset` on, until none is left.
+/// Calls `write` until all of `slices` are written at `offset`.
 fn write_all(
     mut slices: &mut [IoSlice<'_>],
     mut offset: u64,
@@ -206,7 +207,7 @@ impl DiskFile for OsFile {
         let written = write_all(slices, offset, |rest, at| self.write_once(rest, at));
         self.set_direct(false);
         match written {
-            // Some file systems take the flag and refuse the write with this error.
+            // Some file systems accept the flag and then reject the write with this error.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(false),
             other => other.map(|()| true),
         }
@@ -276,7 +277,7 @@ mod tests {
         let file = OsDisk.open(&folder.path().join("file")).unwrap();
         let mut expected = b"before".to_vec();
         file.write_at(&mut [IoSlice::new(&expected)], 0).unwrap();
-        // Within a page, to the end of one, over many, and to where it is already.
+        // Within a page, to a page boundary, over many pages, and to less than the current length.
         for len in [100, DIRECT_BYTES, 1_000_000, 1024 * 1024, 3] {
             file.fill(len as u64).unwrap();
             expected.resize(len.max(expected.len()), 0);

@@ -1,23 +1,24 @@
-//! Writing past the operating system's memory: bytes are gathered at an address that the disk can read from, and go out in
-//! large pieces; long stretches that are at such an address already are written from there. Taking fresh pages of the
-//! system's memory for them costs more than all the rest of the way of a large message.
+//! Direct I/O for arbitrary slices. Bytes are copied to an aligned buffer and written in large chunks; long slices that
+//! are already aligned are written in place. For a large message, allocating page cache would cost more than all the
+//! rest of its path.
 
 use std::io::{self, IoSlice};
 
 use super::staging::{HugePages, Staging};
 use super::{DIRECT_BYTES, DiskFile, LENT_BYTES_MIN, direct_rest, direct_start};
 
-/// Where the bytes of one write are gathered. Takes no memory before it is used.
+/// Writes slices with direct I/O through an aligned buffer, which is allocated on first use.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     buffer: Option<Staging>,
     bytes: usize,
-    /// Whether long stretches are written from where they are. A copy pays off where only the buffer has a huge page.
+    /// Whether long aligned slices are written in place. Copying is faster when only the buffer is backed by a huge
+    /// page.
     lends: bool,
 }
 
 impl Pieces {
-    /// For pieces of so many bytes, a multiple of [`DIRECT_BYTES`].
+    /// Creates a writer for chunks of up to `bytes`, a multiple of [`DIRECT_BYTES`].
     pub(crate) fn new(bytes: usize) -> Self {
         assert!(bytes.is_multiple_of(DIRECT_BYTES), "a piece is whole pages");
         Self {
@@ -27,10 +28,10 @@ impl Pieces {
         }
     }
 
-    /// Writes `slices` one behind the other from `at` on: whole pages past the system's memory, the rest as usual.
+    /// Writes `slices` contiguously at `at`: full pages with direct I/O, partial pages through the page cache.
     ///
     /// # Errors
-    /// As the operating system says; some bytes may be written.
+    /// On an I/O error; some bytes may have been written.
     pub(crate) fn write<'s>(
         &mut self,
         file: &dyn DiskFile,
@@ -60,28 +61,28 @@ impl Pieces {
     }
 }
 
-/// A stretch of a piece.
+/// A contiguous part of a pending write.
 enum Part<'s> {
-    /// This many gathered bytes, following those of the earlier parts.
+    /// This many bytes of the buffer, following those of earlier spans.
     Gathered(usize),
-    /// Whole pages that are written from where they are.
+    /// Full pages that are written in place.
     Lent(&'s [u8]),
 }
 
-/// Bytes on their way to `at`.
+/// The next chunk to write at offset `at`.
 struct Piece<'a, 's> {
     file: &'a dyn DiskFile,
     buffer: &'a mut [u8],
-    /// How much of the buffer is in use.
+    /// Bytes of the buffer in use.
     gathered: usize,
     parts: Vec<Part<'s>>,
     at: u64,
-    /// Bytes of all parts.
+    /// Total length of all spans.
     len: usize,
 }
 
 impl<'s> Piece<'_, 's> {
-    /// Bytes that still fit; a piece that starts within a page ends with that page.
+    /// Bytes that still fit. A chunk that starts inside a page ends at the end of that page.
     fn room(&self) -> usize {
         let end = match direct_rest(self.at) {
             0 => self.buffer.len(),
@@ -132,7 +133,7 @@ impl<'s> Piece<'_, 's> {
         if self.room() == 0 { self.flush() } else { Ok(()) }
     }
 
-    /// Writes what there is: whole pages at a page's beginning directly, the rest as usual.
+    /// Writes the chunk: aligned full pages with direct I/O, the rest through the page cache.
     fn flush(&mut self) -> io::Result<()> {
         let len = std::mem::take(&mut self.len);
         let at = self.at;
@@ -145,7 +146,7 @@ impl<'s> Piece<'_, 's> {
                 Part::Lent(pages) => pages,
             });
         }
-        // The last piece is shorter than a page.
+        // Bytes of a trailing partial page; everything if the chunk starts unaligned.
         let rest = match direct_rest(at) {
             0 => len % DIRECT_BYTES,
             _ => len,
@@ -176,7 +177,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Lent and gathered parts are contiguous, wherever the slices are in memory and in the file.
+        /// Borrowed and copied spans are contiguous, whatever the slices' alignment in memory and in the file.
         #[test]
         fn slices_of_all_lengths_and_addresses_lie_one_behind_the_other(
             lends in any::<bool>(),
@@ -193,7 +194,7 @@ mod tests {
             let mut memory = Vec::new();
             for (n, (len, address, follows)) in (1u8..).zip(slices) {
                 let buffer: Vec<u8> = (0..len + 2 * DIRECT_BYTES).map(|i| n ^ u8::try_from(i % 251).unwrap()).collect();
-                // As the journal has it: at the same place in a page as in the file.
+                // Like the journal, use the same offset within a page in memory as in the file.
                 let wanted = if follows { usize::try_from(at).unwrap() % DIRECT_BYTES } else { address };
                 let start = direct_start(&buffer) + wanted;
                 memory.push((buffer, start, len));

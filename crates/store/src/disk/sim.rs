@@ -1,6 +1,6 @@
-//! A disk in memory that fails as real ones do, for tests: a write lasts only once it is forced out, a name only once its
-//! folder is; until then a crash keeps any part of it. Every operation is written down, so that a crash can be had behind
-//! each of them after a single run.
+//! An in-memory disk for tests that fails like a real one. A write is durable only once its file is synced, and a name
+//! only once its folder is; a crash keeps an arbitrary part of everything else. Every operation is logged, so that a
+//! single run can be crashed after each of its operations.
 //!
 //! ```
 //! use std::path::Path;
@@ -25,38 +25,38 @@ use super::crash::Image;
 use super::world::{Inode, Op, Tree, World, broken, rename_folder};
 use super::{Disk, DiskFile};
 
-/// State in which a crash leaves changes that were not forced out.
+/// Which unsynced changes survive a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// Everything: the process ended, the machine did not.
+    /// All: the process died, but the machine kept running.
     Keep,
-    /// Nothing.
+    /// None.
     Lose,
-    /// Any part, by this seed: writes torn and out of order, names without their files.
+    /// A random subset, chosen by this seed: torn and reordered writes, names without their content.
     Seed(u64),
 }
 
-/// A block that is read as it was before it was last written, once.
+/// A stale read: one block is returned once with its content from before the last write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stale {
-    /// The n-th read of a file's content from now on.
+    /// The read that is stale: the n-th read of file content from now on.
     pub read: usize,
-    /// The block of it, counted from the first that is read; the last one if there are fewer.
+    /// The stale block, counted from the first block of that read; its last block if it has fewer.
     pub block: usize,
 }
 
-/// Faults of a running disk. Operations are counted as [`SimDisk::operations`] does.
+/// Faults to inject into a running disk. Operations are numbered as by [`SimDisk::operations`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Faults {
-    /// The first sync from this operation on fails, and what it was to force out is in doubt for ever.
+    /// The first sync from this operation on fails, and the data it covered may be lost even after later syncs.
     pub fail_sync_from: Option<usize>,
     /// The first write, link or removal from this operation on fails half way.
     pub fail_change_from: Option<usize>,
     /// The n-th read fails.
     pub fail_read: Option<usize>,
-    /// A read gives older content, in part.
+    /// One read returns partly outdated content.
     pub stale: Option<Stale>,
-    /// Bytes that fit.
+    /// Size of the disk, bytes.
     pub capacity: Option<u64>,
 }
 
@@ -69,23 +69,23 @@ impl SimDisk {
         Self(Arc::new(Mutex::new(World::of(tree))))
     }
 
-    /// Changes and syncs so far.
+    /// Returns the number of changes and syncs so far.
     #[must_use]
     pub fn operations(&self) -> usize {
         self.0.lock().log.len()
     }
 
-    /// Sets the faults from here on.
+    /// Sets the faults to inject from now on.
     pub fn set_faults(&self, faults: Faults) {
         self.0.lock().faults = faults;
     }
 
-    /// From now on operations that fail give this error of the operating system.
+    /// Sets the OS error that failing syncs return from now on.
     pub fn fail_with(&self, errno: i32) {
         self.0.lock().errno = Some(errno);
     }
 
-    /// Lets nothing be opened, with this error of the operating system, until that is `None`.
+    /// Makes every attempt to open a file or folder fail with this OS error, until called with `None`.
     pub fn refuse_opening(&self, errno: Option<i32>) {
         self.0.lock().refusal = errno;
     }
@@ -96,7 +96,7 @@ impl SimDisk {
         self.0.lock().now.used()
     }
 
-    /// The disk as it could be after a crash behind the first `operations` of this one.
+    /// Returns a possible state of the disk after a crash that follows the first `operations` operations.
     #[must_use]
     pub fn crash(&self, operations: usize, crash: Crash) -> Self {
         let world = self.0.lock();
@@ -116,13 +116,13 @@ impl SimDisk {
             .collect()
     }
 
-    /// A number that equal disks share.
+    /// Returns a hash of all names and contents, which is the same for equal disks.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         self.0.lock().now.fingerprint()
     }
 
-    /// The same disk once more, with all that was done to it.
+    /// Returns an independent copy of the disk, including its operation log.
     #[must_use]
     pub fn duplicate(&self) -> Self {
         Self(Arc::new(Mutex::new(self.0.lock().clone())))
@@ -135,7 +135,7 @@ impl SimDisk {
         Some(world.now.files[*world.now.names.get(path)?].clone())
     }
 
-    /// Flips a bit of a file, behind everybody's back. `false` when it is not there.
+    /// Flips a bit of a file without logging an operation. Returns `false` if the file or the byte does not exist.
     pub fn flip(&self, path: &Path, byte: usize, bit: u8) -> bool {
         let mut world = self.0.lock();
         let Some(inode) = world.now.names.get(path).copied() else {

@@ -1,5 +1,5 @@
-//! Memory that direct writes go out from. A device takes one stretch of physical memory faster than many small pages:
-//! twice as fast for 1 MiB on a virtual disk. So the buffer lies in one huge page where the system has them.
+//! Staging buffers for direct I/O. A device reads one contiguous range of physical memory faster than many small pages
+//! (twice as fast for 1 MiB on a virtual disk), so a large buffer uses a huge page where the system offers them.
 
 use std::io;
 use std::ops::Range;
@@ -11,7 +11,8 @@ use super::FILL_BYTES;
 
 /// Size and alignment of a huge page, bytes.
 const HUGE_BYTES: usize = 2 * 1024 * 1024;
-/// A buffer of less than this part of a huge page gets none: clearing one takes longer than such writes gain.
+/// A buffer smaller than a huge page divided by this gets none: zeroing the huge page would cost more than its writes
+/// gain.
 const HUGE_SHARE: usize = 4;
 
 /// Memory for which the system uses transparent huge pages.
@@ -19,14 +20,14 @@ const HUGE_SHARE: usize = 4;
 pub enum HugePages {
     /// All memory.
     Always,
-    /// Memory for which a program asks for them.
+    /// Only memory for which a program requests them with `madvise`.
     OnRequest,
     /// None.
     Never,
 }
 
 impl HugePages {
-    /// The setting of this machine.
+    /// Returns this machine's setting.
     #[must_use]
     pub fn of_system() -> Self {
         static SETTING: LazyLock<HugePages> = LazyLock::new(|| {
@@ -41,7 +42,7 @@ impl HugePages {
     }
 }
 
-/// A buffer that begins at a page; a large one at a huge page.
+/// A page-aligned buffer. A large one is aligned to a huge page.
 #[derive(Debug)]
 pub(super) struct Staging {
     map: MmapMut,
@@ -65,11 +66,11 @@ impl Staging {
         })
     }
 
-    /// Zeros for filling `total` bytes in writes of [`FILL_BYTES`].
+    /// Returns a buffer of zeros for filling `total` bytes in writes of [`FILL_BYTES`].
     pub(super) fn zeros(total: u64) -> io::Result<Self> {
         let is_long = total >= HUGE_BYTES as u64;
         let mut zeros = Self::new(if is_long { HUGE_BYTES } else { FILL_BYTES })?;
-        // Untouched memory maps one small page again and again.
+        // Touch the buffer: untouched memory is backed by one small zero page, mapped repeatedly.
         zeros.bytes()[0] = 0;
         Ok(zeros)
     }

@@ -1,4 +1,4 @@
-//! Files and folders of a simulated disk, and the list of its operations.
+//! State of a simulated disk: its files and folders, operation log, and injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,7 +9,7 @@ use super::sim::Faults;
 /// Disks write and read in blocks of this size.
 const BLOCK_BYTES: usize = 512;
 
-/// Number of a file, whatever its name.
+/// Identifies a file independently of its name.
 pub(super) type Inode = usize;
 
 /// A change to the disk, or a sync.
@@ -82,7 +82,7 @@ impl Tree {
         self.names.values().map(|n| self.files[*n].len() as u64).sum()
     }
 
-    /// Carries out what changes the tree; syncs change nothing.
+    /// Applies `op` to the tree. Syncs change nothing.
     pub(super) fn apply(&mut self, op: &Op) {
         match op {
             Op::Write { inode, at, data } => self.write(*inode, *at, data),
@@ -113,9 +113,9 @@ pub(super) struct World {
     pub(super) log: Vec<Op>,
     reads: usize,
     pub(super) faults: Faults,
-    /// Error of operations that fail; any other one without.
+    /// OS error of failing syncs; `None` for a generic error.
     pub(super) errno: Option<i32>,
-    /// Error of opening anything, and of forcing out a folder, which opens it.
+    /// OS error of opening a file, and of syncing a folder, which opens it.
     pub(super) refusal: Option<i32>,
 }
 
@@ -145,7 +145,7 @@ impl World {
         inode
     }
 
-    /// Whether the change that is about to happen fails. Once.
+    /// Whether the next change must fail. The fault fires only once.
     pub(super) fn change_fails(&mut self) -> bool {
         let fails = self.faults.fail_change_from.is_some_and(|n| self.log.len() >= n);
         if fails {
@@ -170,8 +170,8 @@ impl World {
         Ok(())
     }
 
-    /// Puts a block of `content`, read from `at` of a file, back to what it was before it was last written, if that is asked
-    /// for. Once.
+    /// Injects a stale read if one is due: reverts one block of `content`, which was read at offset `at`, to its state
+    /// before the last write. The fault fires only once.
     pub(super) fn make_stale(&mut self, inode: Inode, at: usize, content: &mut [u8]) {
         let Some(stale) = &mut self.faults.stale else {
             return;
@@ -191,7 +191,7 @@ impl World {
         content[from..to].copy_from_slice(&before);
     }
 
-    /// The bytes from `from` to `to` of a file as they were before they were last written.
+    /// Returns the bytes `from..to` of a file as they were before the last write to that range.
     fn before(&self, inode: Inode, from: usize, to: usize) -> Vec<u8> {
         let touches = |op: &&Op| match op {
             Op::Write { inode: n, at, data } => {
@@ -213,12 +213,12 @@ impl World {
         file[from..to].to_vec()
     }
 
-    /// The error of an operation that fails.
+    /// Returns the error for a failing sync.
     pub(super) fn failure(&self) -> io::Error {
         self.errno.map_or_else(broken, io::Error::from_raw_os_error)
     }
 
-    /// Whether something may be opened.
+    /// Fails if opening is set to fail.
     pub(super) fn may_open(&self) -> io::Result<()> {
         match self.refusal {
             Some(errno) => Err(io::Error::from_raw_os_error(errno)),
@@ -226,7 +226,7 @@ impl World {
         }
     }
 
-    /// How many of `bytes` more fit.
+    /// Returns how many of `bytes` additional bytes fit on the disk.
     pub(super) fn room(&self, bytes: u64) -> u64 {
         let left = self.faults.capacity.map(|c| c.saturating_sub(self.now.used()));
         left.map_or(bytes, |l| l.min(bytes))
@@ -237,7 +237,7 @@ pub(super) fn broken() -> io::Error {
     io::Error::other("input/output error")
 }
 
-/// Folders are renamed with everything in them; each name on its own, as far as a crash is concerned.
+/// Renames a folder with its contents. For a crash, each name is a separate operation.
 pub(super) fn rename_folder(world: &mut World, from: &Path, to: &Path) -> io::Result<()> {
     if !world.now.folders.contains(from) {
         return Err(io::ErrorKind::NotFound.into());

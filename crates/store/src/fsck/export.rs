@@ -22,32 +22,33 @@ use crate::segment::parse_name;
 use crate::segment::pool::Pool;
 use crate::segment::write;
 
-/// A part of a group's data.
+/// One exported item of a group.
 #[derive(Debug, Clone, Copy)]
 pub struct Exported<'a> {
-    /// Stream it belongs to.
+    /// The group it belongs to.
     pub group: GroupId,
-    /// Its content.
+    /// The item.
     pub content: Content<'a>,
 }
 
-/// Content of a piece.
+/// Content of an exported item.
 #[derive(Debug, Clone, Copy)]
 pub enum Content<'a> {
     /// The owner's state at the last checkpoint; comes first.
     State(&'a [u8]),
-    /// A message; they come in order.
+    /// A message. Messages are exported in sequence order.
     Message(RecordView<'a>),
-    /// A command after the checkpoint, in order with messages. Messages it deletes were exported before.
+    /// A command after the checkpoint, in log order with the messages. Messages that it deletes have already been
+    /// exported.
     Command(&'a [u8]),
 }
 
-/// Passes every group's state, messages and commands to `each`: groups without messages first, then streams by number,
-/// then streams that were set aside. Damaged data is left out; [`super::check`] describes it. Messages deleted after
-/// the last checkpoint are included, since only the owner understands commands.
+/// Passes every group's state, messages and commands to `each`: first groups without messages, then streams by id, then
+/// quarantined streams. Damaged data is left out; [`super::check`] describes it. Messages deleted after the last
+/// checkpoint are included, since only the owner understands commands.
 ///
 /// # Errors
-/// When there is no store, the disk cannot be read, the key is missing or another, or as `each` says.
+/// When there is no store, the disk cannot be read, the key is missing or wrong, or `each` fails.
 pub fn export(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -76,13 +77,14 @@ pub fn export(
             Some(checkpoint) => exporter.segments(disk.as_ref(), &pool, &dir, &checkpoint)?,
             None => exporter.loose(disk.as_ref(), &pool, &dir)?,
         }
-        // Empty if another stream with the same number came first.
+        // Empty if another stream with the same id was exported first.
         exporter.entries(journal.remove(&group).unwrap_or_default())?;
     }
     Ok(())
 }
 
-/// The same for groups without messages only, which is fast: an owner may keep its list of streams there.
+/// Like [`export`], but only for groups without messages, which is fast. An owner may keep its catalog of streams in
+/// such a group.
 ///
 /// # Errors
 /// As [`export`].

@@ -1,4 +1,4 @@
-//! Repairs files: sets damaged ones aside and restores missing segments.
+//! File repairs of fsck: quarantines damaged files and restores missing segments.
 
 use std::io;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::segment::cursor::Cursor;
 use crate::segment::data::Data;
 use crate::segment::pool::Pool;
 
-/// Restores segments that are set aside although the checkpoint needs them. Returns whether there were any.
+/// Restores quarantined segments that the checkpoint still needs. Returns whether there were any.
 pub(super) fn take_back(
     disk: &Arc<dyn Disk>,
     pool: &Arc<Pool>,
@@ -52,14 +52,14 @@ pub(super) fn take_back(
         any = true;
     }
     if any {
-        // The subject index may lack them, so the next start rebuilds it from the records.
+        // The subject index may lack the restored messages, so the next start rebuilds it from the records.
         checkpoint.learnt = None;
         disk.sync_dir(dir)?;
     }
     Ok(any)
 }
 
-/// Renames a damaged file to set it aside.
+/// Quarantines a damaged file by renaming it.
 pub(super) fn set_aside(disk: &dyn Disk, path: &Path, report: &mut Report) -> io::Result<()> {
     let aside = aside(path);
     disk.rename(path, &aside)?;

@@ -1,5 +1,5 @@
-//! Lists data that was set aside: files and folders with the extension `.damaged`, and unknown streams with `.unnamed`.
-//! Servers ignore them; this reports what is readable in them.
+//! Lists quarantined data: files and folders with the suffix `.damaged`, and stray streams with `.unnamed`. The server
+//! ignores them; this module reports what is readable in them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::segment::pool::Pool;
 use crate::segment::{HOLE, parse_name, write};
 use crate::strays::UNNAMED;
 
-/// Numbers and folders of streams that were set aside.
+/// Returns the ids and folders of quarantined streams.
 pub(super) fn streams(disk: &dyn Disk, root: &Path) -> io::Result<Vec<(GroupId, PathBuf)>> {
     let dir = root.join("streams");
     let mut names = disk.list(&dir)?;
@@ -34,13 +34,13 @@ pub(super) fn streams(disk: &dyn Disk, root: &Path) -> io::Result<Vec<(GroupId, 
     Ok(found.collect())
 }
 
-/// Original folder of a stream that was set aside: encrypted files open under that path.
+/// Returns the original folder of a quarantined stream. Its encrypted files decrypt only under that path.
 pub(super) fn before(dir: &Path) -> PathBuf {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     dir.with_file_name(name.split('.').next().unwrap_or(&name))
 }
 
-/// Reports all data that is set aside in the store.
+/// Reports all quarantined data of the store.
 pub(super) fn look(disk: &dyn Disk, pool: &Arc<Pool>, root: &Path, report: &mut Report) -> io::Result<()> {
     look_in(disk, &root.join("journal"), report)?;
     for kind in ["groups", "streams"] {
@@ -61,7 +61,7 @@ pub(super) fn look(disk: &dyn Disk, pool: &Arc<Pool>, root: &Path, report: &mut 
     Ok(())
 }
 
-/// Reports the files set aside in one folder. Missing messages are reported with their stream.
+/// Reports the quarantined files in one folder. Missing messages are reported with their stream.
 fn look_in(disk: &dyn Disk, dir: &Path, report: &mut Report) -> io::Result<()> {
     let mut names = disk.list(dir)?;
     names.sort_unstable();
@@ -85,7 +85,7 @@ fn look_in(disk: &dyn Disk, dir: &Path, report: &mut Report) -> io::Result<()> {
     Ok(())
 }
 
-/// Number of intact records in the segment file at `path`, which was created as `made_as`.
+/// Counts the intact records in the segment file at `path`, which was created at `original_path`.
 pub(super) fn count(disk: &dyn Disk, pool: &Arc<Pool>, path: &Path, made_as: &Path) -> io::Result<u64> {
     let name = made_as.file_name().unwrap_or_default().to_string_lossy();
     let Some(id) = parse_name(&name) else {

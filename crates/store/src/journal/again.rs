@@ -1,5 +1,5 @@
-//! Handles failures that pass, such as a lack of file descriptors. After a failed sync the data may be gone from the
-//! file, and another sync would not bring it back: the writer writes it again, from memory, to another file.
+//! Retries after transient errors, such as running out of file descriptors. After a failed sync the data may be gone
+//! from the file, and a second sync would not bring it back, so the writer rewrites the data from memory to a new file.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const WAIT_MIN: Duration = Duration::from_millis(10);
 /// Longest delay between attempts.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Delay between attempts.
+/// Exponential backoff between attempts.
 #[derive(Debug)]
 pub(super) struct Patience(Duration);
 
@@ -26,7 +26,7 @@ impl Default for Patience {
 }
 
 impl Patience {
-    /// Waits before the next attempt. Returns `false` if the journal is to stop instead.
+    /// Waits before the next attempt. Returns `false` if the journal is stopping.
     pub(super) fn wait(&mut self, shared: &Shared, why: &io::Error) -> bool {
         if self.0 == WAIT_MIN {
             let text = format!("the journal waits to be written: {why}");
@@ -35,20 +35,20 @@ impl Patience {
         let until = Instant::now() + self.0;
         self.0 = (self.0 * 2).min(WAIT_MAX);
         let mut queue = shared.queue.lock();
-        // New entries wake the thread as well.
+        // New entries also wake the thread, so wait in a loop.
         while !queue.stop && !shared.wake.wait_until(&mut queue, until).timed_out() {}
         !queue.stop
     }
 }
 
 impl Writer {
-    /// Handles a failed sync of the current file with a passing cause. Writes everything since the last successful sync to
-    /// another file, then `entries`, and syncs that file. Frame numbers stay the same: the new file's header names the frame
-    /// before it, and later frames of the old file are void.
+    /// Recovers from a transient sync error of the current file: writes everything since the last successful sync to a
+    /// new file, then `entries`, and syncs that file. The LSNs are reused: the new file's header names the preceding
+    /// frame, which voids the later frames of the old file.
     ///
     /// # Errors
-    /// When the disk is full: `entries` are refused, and acknowledged ones are kept for the next attempt. Also when the
-    /// journal stops first, or the cause does not pass.
+    /// When the disk is full: `entries` are refused, and acknowledged entries are kept for the next attempt. Also when
+    /// the journal stops first, or on a permanent error.
     pub(super) fn write_again(&mut self, entries: &[Entry]) -> Result<(), AppendError> {
         let mut patience = Patience::default();
         loop {
@@ -68,7 +68,7 @@ impl Writer {
         }
     }
 
-    /// Leaves the current file, whose frames after the last sync are void.
+    /// Abandons the current file. Its frames after the last sync are void.
     fn abandon_current(&mut self) {
         if let Some(mut current) = self.current.take() {
             // Cached pages may differ from the disk, so the file is not reused.
@@ -80,7 +80,7 @@ impl Writer {
         self.is_behind = !self.unsynced.is_empty();
     }
 
-    /// Begins another file with all unsynced entries, then `entries`.
+    /// Starts a new file, writes all unsynced entries and then `entries` to it, and syncs it.
     fn write_behind(&mut self, entries: &[Entry]) -> io::Result<()> {
         self.begin_file().map_err(|error| match error {
             CreateError::Write(error) | CreateError::Sync(error) => error,

@@ -1,19 +1,19 @@
-//! Corrects single flipped bits with a CRC. In up to half a gigabyte a CRC identifies each single flipped bit; but
-//! several flipped bits can look like another single one, more likely in longer texts. So a correction must be
-//! confirmed by a checksum of another [`Polynomial`] or an encryption tag, or the text be no longer than
-//! [`SURE_BYTES`].
+//! Corrects single-bit errors with a CRC. In up to half a gigabyte, a CRC identifies any single flipped bit. But a
+//! multi-bit error can look like a different single-bit error, the more likely the longer the data. So a correction
+//! must be confirmed by a checksum with another [`Polynomial`] or by an authentication tag, unless the data is at most
+//! [`UNAMBIGUOUS_BYTES_MAX`] long.
 
-/// Bytes searched at most.
+/// Maximum length of data in which a flipped bit is searched.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Longest text, bytes, in which two flipped bits never look like a single other one to CRC-32, which distinguishes any
-/// three up to 91,607 bits. Three flipped bits do in one of 100,000 cases.
+/// Maximum length, in bytes, for which CRC-32 alone is trusted: it detects every three-bit error in up to 91,607 bits,
+/// so two flipped bits never look like a single one. Three flipped bits do in one of 100,000 cases.
 pub(crate) const SURE_BYTES: usize = 4 * 1024;
 
-/// Polynomial of a CRC. Damage that looks like a single flipped bit to one does not to the other.
+/// Polynomial of a CRC. Damage that looks like a single flipped bit under one polynomial does not under the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Polynomial {
-    /// CRC-32 (IEEE 802.3): records, heads, small files.
+    /// CRC-32 (IEEE 802.3): records, headers, small files.
     Ieee,
     /// CRC-32C (Castagnoli): frames and blocks that hold records.
     Castagnoli,
@@ -55,8 +55,8 @@ const fn table(polynomial: u32) -> [u32; 256] {
     table
 }
 
-/// Finds the flipped bit: its byte, counted from the start of the last `bytes` that the checksum covers, and its
-/// number. `difference` is the exclusive or of expected and actual checksum.
+/// Locates a single flipped bit within the last `bytes` bytes that the checksum covers. Returns the byte's offset in
+/// that range and the bit's number. `difference` is the XOR of the expected and the actual checksum.
 pub(crate) fn flipped(polynomial: Polynomial, bytes: usize, difference: u32) -> Option<(usize, u8)> {
     if difference == 0 || bytes > BYTES_MAX {
         return None;

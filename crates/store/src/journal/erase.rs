@@ -1,8 +1,8 @@
-//! Overwrites deleted messages in the journal: empties entries that a checkpoint covers, and fills the rest of reused
-//! files with zeros. Heads stay, so that the journal can be read at any moment.
+//! Secure erase in the journal: zeroes the bodies of entries that hold erased messages once a checkpoint covers them,
+//! and the stale remainder of recycled files. Frame headers stay, so that the journal is readable at every moment.
 //!
-//! An entry is emptied in two steps, each synced: first one byte of its head marks the body as void, then the body is
-//! overwritten. One byte is never written in part.
+//! An entry is erased in two steps, each followed by a sync: one byte of its header marks the body as void, and then
+//! the body is overwritten. A single byte cannot be torn.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const ZERO_BYTES: usize = 256 * 1024;
 #[derive(Debug)]
 pub(crate) struct Erasure {
     pub(crate) group: GroupId,
-    /// Last entry that is no longer needed; for a replica the number of its last such frame.
+    /// Last entry that is no longer needed; for a replica, the LSN of its last such frame.
     pub(crate) applied: LogIndex,
     /// Whether the group is a replica; set by the journal.
     pub(crate) of_member: bool,
@@ -44,7 +44,7 @@ impl Erasure {
     }
 }
 
-/// End of a file's entries, and offset and length of those to empty.
+/// The end of a file's frames, and the offset and length of each frame to erase.
 #[derive(Debug, Default)]
 struct Walk {
     end: u64,
@@ -77,7 +77,7 @@ fn walk(seed: &Seed, content: &[u8], erasure: &Erasure) -> Walk {
     walk
 }
 
-/// Empties the entries of `erasure` in an open file, and overwrites everything after the last entry if `stale`.
+/// Erases the entries of `erasure` in an open file. With `stale`, also zeroes everything after the last frame.
 fn erase_in(file: &dyn DiskFile, id: u64, erasure: &Erasure, stale: bool) -> io::Result<()> {
     let content = read_open(file)?;
     let walk = match files::read_headers(id, &content) {
@@ -117,11 +117,11 @@ fn zero(file: &dyn DiskFile, mut from: u64, to: u64) -> io::Result<()> {
 }
 
 impl Writer {
-    /// Runs erasures. A failed one is dropped, and its stream repeats it.
+    /// Runs erasures. A failed erasure is dropped, and its stream retries it.
     pub(super) fn erase(&mut self, erasures: Vec<Erasure>) {
         for mut erasure in erasures {
             if self.heads.has(erasure.group) {
-                // Replicas purge their log first. Remaining frames are overwritten when the file is reused.
+                // Replicas purge their log first. Remaining frames are overwritten when the file is recycled.
                 erasure.of_member = true;
                 erasure.applied = self.released.get(&erasure.group).copied().unwrap_or_default();
             }
@@ -130,7 +130,8 @@ impl Writer {
             }
             match self.erase_one(&erasure) {
                 Ok(()) => erasure.done.store(true, Ordering::Release),
-                // If the current file was not synced, unsynced entries are in doubt. Other files are already durable.
+                // The error may come from syncing the current file, whose unsynced entries may then be lost. Other
+                // files are already durable.
                 Err(error) => drop(self.doubt(&[], error)),
             }
         }

@@ -1,4 +1,4 @@
-//! The journal's files: which exist, which groups need them, which may be reused.
+//! The journal's files: which exist, which groups still need them, and which can be recycled.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice};
@@ -18,7 +18,7 @@ use crate::disk::{Disk, DiskFile, ZEROS, passes};
 use crate::ids::{GroupId, LogIndex, Seq};
 use crate::seal::{SEAL_BYTES, Sealer, Vault};
 
-/// Extension of a damaged file that is no longer needed.
+/// Extension of a damaged file that is quarantined once it is no longer needed.
 const DAMAGED: &str = "damaged";
 
 /// Name of the file with `id`.
@@ -26,7 +26,7 @@ pub(crate) fn name(id: u64) -> String {
     format!("J-{id:016x}.jnl")
 }
 
-/// The id in a file's name.
+/// Parses the id from a file name.
 pub(crate) fn id_of(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_prefix("J-")?.strip_suffix(".jnl")?, 16).ok()
 }
@@ -55,9 +55,9 @@ pub(crate) struct Files {
     spare: Vec<(u64, Contents)>,
     spares_max: usize,
     ahead: Ahead,
-    /// The next file, ready to be used.
+    /// The preallocated next file.
     next: Option<Ready>,
-    /// Names the file in use.
+    /// The `NEWEST` file, which names the current file.
     newest: Newest,
 }
 
@@ -91,18 +91,18 @@ impl Files {
         if self.vault.is_some() { SEAL_BYTES } else { 0 }
     }
 
-    /// Last frame that may be lost, see [`Record::lost`].
+    /// Highest LSN that may be lost, see [`Record::lost_lsn`].
     pub(super) const fn lost(&self) -> u64 {
         self.newest.record().lost
     }
 
-    /// Number of the last write of `NEWEST`, if it names file `id`.
+    /// Returns the write counter of `NEWEST`, if that names file `id`.
     pub(super) fn count_if_named(&self, id: u64) -> Option<u64> {
         let record = self.newest.record();
         (record.id == id).then_some(record.count)
     }
 
-    /// Notes that file `id` is full.
+    /// Registers file `id` as full.
     pub(crate) fn add_full(&mut self, id: u64, contents: Contents) {
         self.full.insert(id, contents);
     }
@@ -117,14 +117,14 @@ impl Files {
         self.vault.is_some() && self.full.values().any(|c| !c.sealed)
     }
 
-    /// Notes that `group` is a replica from now on, see [`Contents::join`].
+    /// Records that `group` is a replica from now on, see [`FileContents::convert_to_replica`].
     pub(super) fn join(&mut self, group: GroupId, lsn: u64) {
         self.full
             .values_mut()
             .for_each(|contents| contents.join(group, lsn));
     }
 
-    /// Files whose entries no group needs.
+    /// Returns the files whose entries no group needs.
     pub(super) fn free(&self, released: &HashMap<GroupId, LogIndex>) -> Vec<u64> {
         let is_free = |(_, contents): &(&u64, &Contents)| {
             let mut highest = contents.highest.iter();
@@ -134,7 +134,7 @@ impl Files {
         free.map(|(id, _)| *id).collect()
     }
 
-    /// Groups that still need the oldest file.
+    /// Returns the groups that still need the oldest file.
     pub(crate) fn pinning(&self, released: &HashMap<GroupId, LogIndex>) -> Vec<GroupId> {
         let Some(oldest) = self.full.values().next() else {
             return Vec::new();
@@ -145,7 +145,7 @@ impl Files {
         oldest.highest.iter().filter_map(pins).collect()
     }
 
-    /// Frees files that no group needs. A few are kept for reuse, the rest are removed.
+    /// Frees the files that no group needs. A few are kept for recycling, the rest are removed.
     pub(super) fn release(&mut self, released: &HashMap<GroupId, LogIndex>, heads: &Heads) -> io::Result<()> {
         let mut free = self.free(released);
         free.retain(|id| !heads.are_in(*id));
@@ -165,7 +165,7 @@ impl Files {
         Ok(())
     }
 
-    /// Takes the `free` files out of `NEWEST` before they go, so that no start misses them.
+    /// Removes the `free` files from `NEWEST` before they are freed, so that recovery does not report them as lost.
     fn unlist(&mut self, free: &[u64]) -> io::Result<()> {
         let record = self.newest.record();
         if free.is_empty() || record.id == 0 {
@@ -180,39 +180,39 @@ impl Files {
             .copied()
             .filter(|id| !free.contains(id))
             .collect();
-        // After a start the named file may go before another is in use.
+        // After a restart, the file named as current may be freed before a new one is in use.
         let (id, bytes) = if free.contains(&record.id) {
             (needed.last().copied().unwrap_or(0), 0)
         } else {
             (record.id, record.bytes)
         };
-        // Also for files that are not listed: a killed process may not have synced the copy that says so. They go even if
-        // this fails, since a full disk may have no space for a first `NEWEST`.
+        // Write even if no file is listed: a killed process may not have synced the copy that unlisted them. Unlisted
+        // files are freed even if the write fails, since a full disk may have no space for a first `NEWEST`.
         let written = self.newest.name(id, bytes, needed);
         if is_listed { written } else { Ok(()) }
     }
 
-    /// Removes files that are kept for reuse, to free their space.
+    /// Removes the files kept for recycling, to free their space.
     pub(crate) fn drop_spares(&mut self) {
         let (disk, dir) = (&self.disk, &self.dir);
         self.spare
             .retain(|(id, _)| disk.remove(&dir.join(name(*id))).is_err());
     }
 
-    /// Removes the prepared next file too: segments need the space more, since without them no file is ever freed.
+    /// Removes the preallocated next file. Segments need the space more: without them no journal file is ever freed.
     pub(crate) fn drop_next(&mut self) {
-        // Its outcome does not matter, since the file is made again when needed.
+        // The outcome does not matter, since the file is created again when needed.
         let _unused = self.settle();
         if let Some(ready) = self.next.take() {
             let path = self.path(ready.id);
             drop(ready);
-            // If this fails, the remaining name has no meaning.
+            // If this fails, recovery removes the unused file.
             let _left = self.disk.remove(&path);
         }
     }
 
-    /// Prepares the next file, `id`, in the background, from a reused one or from `bytes` zeros. `large` says whether
-    /// recent rounds were large.
+    /// Preallocates the next file, `id`, in the background, by recycling a file or creating one of `bytes` zeros.
+    /// `large` says whether recent rounds were large.
     pub(crate) fn prepare(&mut self, id: u64, bytes: u64, large: bool) {
         if self.ahead.has(id) {
             return;
@@ -234,7 +234,7 @@ impl Files {
         self.ahead.begin(&self.disk, &self.dir, wanted, source);
     }
 
-    /// Waits for the prepared file.
+    /// Waits for the preallocation of the next file.
     pub(super) fn settle(&mut self) -> Result<(), CreateError> {
         match self.ahead.finish() {
             None => Ok(()),
@@ -246,16 +246,16 @@ impl Files {
                 self.spare.extend(spare);
                 match error {
                     CreateError::Sync(error) if !passes(&error) => Err(CreateError::Sync(error)),
-                    // Repeated when the file is needed.
+                    // Retried when the file is needed.
                     CreateError::Write(_) | CreateError::Sync(_) => Ok(()),
                 }
             }
         }
     }
 
-    /// Creates file `id`, whose first frame is `first_lsn` and follows frame `follows`, in place of the file `current`.
-    /// Uses the prepared file, or a reused one. After an error a partial file may exist: [`CreateError`] says whether to
-    /// try again.
+    /// Creates file `id` as the successor of file `current`. Its first frame is `first_lsn`, and the last valid frame
+    /// before it is `prev_lsn`. Uses the preallocated or a recycled file if there is one. After an error a partial file
+    /// may exist; [`CreateError`] says whether to retry.
     pub(super) fn create(
         &mut self,
         id: u64,
@@ -284,7 +284,7 @@ impl Files {
             has_members,
         };
         let bytes = header.encode();
-        // Writes whole pages, since the system would read the rest of a partial one first.
+        // Write full pages, since the kernel would have to read a partial page first.
         let rest = &ZEROS[bytes.len()..];
         for at in [0, SECOND_AT] {
             let mut page = [IoSlice::new(&bytes), IoSlice::new(rest)];
@@ -310,7 +310,7 @@ impl Files {
         })
     }
 
-    /// Reader for entries of the file with `header`.
+    /// Returns a reader for the frames of the file with `header`.
     fn reader(&self, header: &Header, file: &Arc<dyn DiskFile>) -> Arc<Reader> {
         let sealer = match (&self.vault, header.salt) {
             (Some(vault), Salt::Sealed(key)) => vault.open(&key, &purpose(header.id)),
@@ -326,7 +326,7 @@ impl Files {
         })
     }
 
-    /// Makes file `id` at once.
+    /// Creates file `id` synchronously, when none was preallocated.
     fn make(&mut self, id: u64) -> Result<Ready, CreateError> {
         let path = self.path(id);
         let mut contents = Contents::default();
@@ -342,8 +342,8 @@ impl Files {
         Ok(Ready { id, file, contents })
     }
 
-    /// Calls `erase` for each file that may have one of the messages `seqs`, with its id and whether to overwrite
-    /// everything after its entries.
+    /// Calls `erase` for each file that may contain one of the messages `seqs`, with the file's id and whether to zero
+    /// everything after its frames.
     pub(crate) fn erase(
         &mut self,
         group: GroupId,
@@ -374,19 +374,19 @@ impl Files {
 #[derive(Debug)]
 pub(crate) struct Created {
     pub(crate) file: Arc<dyn DiskFile>,
-    /// Reads entries of replicas back; `None` if the file has none.
+    /// Reads back entries of replicas; `None` if the file cannot have any.
     pub(super) source: Option<Arc<Reader>>,
     pub(crate) seed: Seed,
     pub(crate) sealer: Option<Sealer>,
-    /// Messages that an earlier use may have left in the file.
+    /// Messages that may be left over from before the file was recycled.
     pub(crate) stale: Spans,
     pub(super) tail: Tail,
 }
 
-/// Why a file could not be made.
+/// Why a file could not be created.
 #[derive(Debug)]
 pub(crate) enum CreateError {
-    /// The attempt can be repeated.
+    /// Creating the file can be retried.
     Write(io::Error),
     /// A sync failed, so written data may be lost without another error: nothing may rely on the file.
     Sync(io::Error),

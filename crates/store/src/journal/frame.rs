@@ -1,32 +1,35 @@
-//! One entry in the journal as bytes. Layout in `FORMAT.md`.
+//! Frames: the encoding of one journal entry. The layout is in `FORMAT.md`.
 //!
 //! ```text
-//! u32 len | u32 crc | u64 lsn | u64 synced | u32 group | u8 kind | u8 erased | u16 reserved | u32 count | u64 term | u64 index | u64 base_seq | u32 head_crc | body | pad to 8
+//! u32 len | u32 crc | u64 lsn | u64 synced | u32 group | u8 kind | u8 erased | u16 reserved | u32 count | u64 term | u64 index | u64 base_seq | u32 header_crc | body | pad to 8
 //! ```
-//! Both checksums start from the file's seed, its id and a secret random number. So neither old frames in a reused file
-//! nor a frame that a client puts into a message ever verifies. The head has its own checksum: damage in a body does
-//! not hide its length. The whole frame has a CRC-32C, records within it have CRC-32, and so has a command, in `count`:
-//! a corrected bit is confirmed by an independent checksum. `synced` is the last durable frame when this one was
-//! written: an invalid frame up to there is damage, a later one may be an interrupted write.
+//! Both checksums are seeded with the file's id and a secret random salt, so neither an old frame in a recycled file
+//! nor a frame that a client embeds in a message ever verifies. The header has its own checksum, so that damage in the
+//! body does not hide the frame's length. The whole frame has a CRC-32C, while each record in it has a CRC-32, as does
+//! a command (in `count`): an independent checksum confirms a corrected bit.
+//!
+//! `lsn` is the log sequence number, which counts the frames of all groups. `synced` is the last durable LSN at the
+//! time of writing: an invalid frame up to that LSN is damage, a later one may be a torn write.
 
 use super::correct::{Polynomial, flipped};
 use crate::batch::{Batch, EntryBody};
 use crate::ids::{GroupId, LogIndex, Seq};
 
-/// Bytes before the body.
+/// Size of the header without its checksum.
 pub(crate) const HEADER_BYTES: usize = 60;
 /// Offset of the byte that marks the body as overwritten.
 pub(crate) const ERASED_AT: usize = 29;
-/// Value of that byte; no single flipped bit gives it. Checksums exclude it, so that only this byte is written.
+/// Value of the erased byte, which no single flipped bit produces. Checksums exclude the byte, so that it can be
+/// written alone.
 pub(crate) const ERASED: u8 = 0xa5;
-/// Header with the padding that keeps bodies aligned to records.
+/// Offset of the body: the header with its checksum, which keeps records aligned.
 pub(crate) const BODY_AT: usize = 64;
 
-/// Start values of a file's frame checksums.
+/// Initial values of a file's frame checksums.
 #[derive(Debug, Clone)]
 pub(crate) struct Seed {
     head: crc32fast::Hasher,
-    /// Start of the whole frame's checksum, if that is a CRC-32C.
+    /// Initial value of the frame checksum, if that is a CRC-32C.
     whole: Option<u32>,
 }
 
@@ -48,7 +51,7 @@ impl Seed {
         Self { head, whole: None }
     }
 
-    /// Checksum of the whole frame.
+    /// Polynomial of the frame checksum.
     pub(super) const fn polynomial(&self) -> Polynomial {
         match self.whole {
             Some(_) => Polynomial::Castagnoli,
@@ -57,12 +60,12 @@ impl Seed {
     }
 }
 
-/// Result of reading a possible frame.
+/// Result of parsing a possible frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Read {
-    /// An intact frame, with its length without padding.
+    /// An intact frame, and its length without padding.
     Whole(Frame, usize),
-    /// An intact head with a damaged body.
+    /// An intact header with a damaged body.
     Damaged(Frame, usize),
     /// No frame.
     Nothing,
@@ -75,11 +78,11 @@ pub(crate) enum Kind {
     Messages,
     /// A command of the group's owner.
     Command,
-    /// Only zeros, or nothing. Records which frames are durable.
+    /// A marker, with an empty or all-zero body. It only records which frames are durable, or pads to a page boundary.
     Mark,
-    /// Entry of the replication itself, not for the group's owner.
+    /// An entry of raft itself, which the group's owner does not see.
     Own,
-    /// A replica's vote and the start of its log.
+    /// A replica's hard state: its vote and the start of its log.
     Head,
 }
 
@@ -106,7 +109,7 @@ impl Kind {
     }
 }
 
-/// Flag of a head: the log restarts here. The rest of the field is the last frame of the group that is void.
+/// Flag in the `base_seq` of a hard state frame: the log restarts here. The other bits are the group's last void LSN.
 const RESTARTS: u64 = 1 << 63;
 
 /// A frame's header.
@@ -118,7 +121,7 @@ pub(crate) struct Frame {
     pub(crate) kind: Kind,
     /// Whether the body was overwritten after a checkpoint covered it.
     pub(crate) is_erased: bool,
-    /// Number of messages; for other bodies their CRC-32, if the whole has a CRC-32C.
+    /// Number of messages. For other bodies, their CRC-32 if the frame checksum is a CRC-32C.
     pub(crate) count: u32,
     pub(crate) term: u64,
     pub(crate) index: LogIndex,
@@ -133,7 +136,7 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 impl Frame {
-    /// A frame without group that records which frames are durable.
+    /// Returns a marker frame, which belongs to no group and records that frames up to `synced` are durable.
     pub(crate) const fn mark(lsn: u64, synced: u64) -> Self {
         Self {
             lsn,
@@ -148,22 +151,22 @@ impl Frame {
         }
     }
 
-    /// Value of `base_seq` in a head.
+    /// Encodes the `base_seq` field of a hard state frame.
     pub(crate) const fn head_field(since: u64, restarts: bool) -> Seq {
         Seq(since | if restarts { RESTARTS } else { 0 })
     }
 
-    /// Last frame of the group that a head declares void.
+    /// For a hard state frame: the group's frames up to this LSN are void.
     pub(crate) const fn since(&self) -> u64 {
         self.base_seq.0 & !RESTARTS
     }
 
-    /// Whether a head declares all earlier frames of the group void.
+    /// For a hard state frame: whether all earlier frames of the group are void.
     pub(crate) const fn restarts(&self) -> bool {
         self.base_seq.0 & RESTARTS != 0
     }
 
-    /// The header bytes for `body`, which follows them at once.
+    /// Encodes the header that directly precedes `body`.
     pub(crate) fn encode(&self, seed: &Seed, body: &[u8]) -> Option<[u8; BODY_AT]> {
         let mut out = [0; BODY_AT];
         let len = u32::try_from(BODY_AT + body.len()).ok()?;
@@ -188,7 +191,7 @@ impl Frame {
         Some(out)
     }
 
-    /// Associated data of the encrypted body, which opens under this head only.
+    /// Associated data for encrypting the body, which binds it to this header.
     pub(crate) fn place(&self) -> [u8; 41] {
         let mut out = [0; 41];
         out[0..8].copy_from_slice(&self.lsn.to_le_bytes());
@@ -216,8 +219,8 @@ impl Frame {
         }
     }
 
-    /// Reads the head at the start of `bytes` and the unpadded length of its frame, if the head is intact and of this
-    /// file.
+    /// Parses the header at the start of `bytes`, if it is intact and belongs to this file. Also returns the frame's
+    /// length without padding.
     fn head(seed: &Seed, bytes: &[u8]) -> Option<(Self, usize)> {
         let header: &[u8; BODY_AT] = bytes.first_chunk()?;
         let len = usize::try_from(u32::from_le_bytes(field(header, 0))).ok()?;
@@ -244,13 +247,13 @@ impl Frame {
         (frame.synced < frame.lsn).then_some((frame, len))
     }
 
-    /// Corrects a single flipped bit in the head at the start of `bytes`; returns whether that helped.
+    /// Tries to correct a single flipped bit in the header at the start of `bytes`. Returns whether it succeeded.
     pub(crate) fn mend_head(seed: &Seed, bytes: &mut [u8]) -> bool {
         let Some(header) = bytes.first_chunk::<BODY_AT>() else {
             return false;
         };
         for bit in 0..BODY_AT * 8 {
-            // The head's checksum does not cover the whole frame's checksum.
+            // The header checksum does not cover the frame checksum.
             if (4..8).contains(&(bit / 8)) {
                 continue;
             }
@@ -264,8 +267,8 @@ impl Frame {
         false
     }
 
-    /// Corrects a single flipped bit after the head of the frame of `len` bytes at the start of `bytes`. Returns its
-    /// position, so that the caller can undo it.
+    /// Corrects a single flipped bit in the body or the frame checksum of the `len`-byte frame at the start of `bytes`.
+    /// Returns the bit's position, so that the caller can undo the correction.
     pub(crate) fn mend_body(seed: &Seed, bytes: &mut [u8], len: usize) -> Option<(usize, u8)> {
         let (header, body) = bytes.get(..len)?.split_first_chunk()?;
         let difference = checksum(seed, header, body) ^ u32::from_le_bytes(field(bytes, 4));
@@ -281,7 +284,7 @@ impl Frame {
         Some((at, bit))
     }
 
-    /// The entry this frame holds, with its body.
+    /// Returns the frame's entry with `body`; `None` for a marker or an erased frame.
     pub(crate) fn entry(&self, body: bytes::Bytes) -> Option<EntryBody> {
         match self.kind {
             _ if self.is_erased => None,
@@ -310,8 +313,8 @@ fn head_checksum(seed: &Seed, header: &[u8; BODY_AT]) -> u32 {
     hasher.finalize()
 }
 
-/// Parts of the head up to `end` that checksums cover: without the whole frame's checksum, and with the erased mark
-/// cleared.
+/// Returns the parts of the header up to `end` that checksums cover: all but the frame checksum, with the erased byte
+/// as zero.
 fn head_under(header: &[u8; BODY_AT], end: usize) -> [&[u8]; 4] {
     [
         &header[0..4],

@@ -1,4 +1,4 @@
-//! The header of a journal file, which has two copies of it. Opens no file.
+//! Encodes and decodes the header of a journal file, which is stored twice. Does no I/O.
 
 use super::frame::Seed;
 use crate::seal::{FILE_KEY_BYTES, FileKey};
@@ -12,24 +12,24 @@ const MEMBERS_MAGIC: [u8; 8] = *b"NJJRNL04";
 const SEALED_MEMBERS_MAGIC: [u8; 8] = *b"NJJRNL05";
 /// First bytes of a journal file of earlier versions, whose frames have CRC-32 only.
 const OLD_MAGIC: [u8; 8] = *b"NJJRNL01";
-/// Start of the magic in every version; two digits follow.
+/// Prefix of the magic in every version; two digits follow.
 const FAMILY: &[u8] = b"NJJRNL";
 /// Offset of the second copy, far enough away that one bad sector does not hit both.
 pub(super) const SECOND_AT: u64 = 4096;
 /// Bytes of a header.
 const HEADER_BYTES: usize = 64;
-/// End of the part of an encrypted file's header that its checksum covers.
+/// Length of the checksummed part of an encrypted file's header.
 const SEALED_END: usize = 32 + FILE_KEY_BYTES;
-/// Where frames begin.
+/// Offset of the first frame.
 pub(crate) const FRAMES_AT: u64 = SECOND_AT + HEADER_BYTES as u64;
-/// Bytes at the start of a file that always include its headers.
+/// Number of leading bytes of a file that include both headers.
 pub(crate) const HEADERS_BYTES: usize = 8 * 1024;
 /// Header of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) id: u64,
     pub(crate) first_lsn: u64,
-    /// Last valid frame before this file; recovery may have cut later ones.
+    /// LSN of the last valid frame before this file; recovery may have discarded later ones.
     pub(crate) follows: u64,
     pub(crate) salt: Salt,
     /// Whether the file may have entries of replicas.
@@ -54,7 +54,7 @@ impl Header {
         }
     }
 
-    /// Magic, id, first frame number, the frame before, salt or key of the file, checksum.
+    /// Encodes magic, id, first LSN, previous LSN, the file's salt or key, and a checksum.
     pub(super) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut out = [0; HEADER_BYTES];
         out[8..16].copy_from_slice(&self.id.to_le_bytes());
@@ -119,11 +119,11 @@ impl Header {
 pub(crate) enum Headers {
     /// A valid header, and whether one of its copies is damaged.
     Found(Header, bool),
-    /// The file is new, or prepared for reuse but not written yet.
+    /// The file is new, or was prepared for recycling but not written yet.
     Unused,
     /// Both copies are damaged.
     Damaged,
-    /// Both copies begin with a magic of the same kind that this build does not know.
+    /// Both copies have the same journal magic, of a version that this build does not know.
     Unknown([u8; 8]),
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn read_headers(id: u64, content: &[u8]) -> Headers {
     }
 }
 
-/// Recognises the magic of a later version. Only if both copies have it, since damage would hit one.
+/// Recognises the magic of a later version. Both copies must have it, since damage would affect only one.
 fn unknown([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     let magic = *first.first_chunk::<8>()?;
     let digits = magic.strip_prefix(FAMILY)?;
@@ -163,7 +163,7 @@ fn unknown([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     (!is_known && digits.iter().all(u8::is_ascii_digit) && second.starts_with(&magic)).then_some(magic)
 }
 
-/// A random number that clients cannot know.
+/// Returns a random number that clients cannot predict.
 pub(super) fn salt() -> u64 {
     use std::hash::{BuildHasher as _, RandomState};
     RandomState::new().hash_one(std::process::id())

@@ -1,30 +1,31 @@
-//! Index of a journal file by group: tells when the file can be freed, and whether a deleted message may be in it. Reads no
-//! file.
+//! Per-group summary of a journal file, which shows when the file can be freed and whether it may contain a message to
+//! erase. Does no I/O.
 
 use std::collections::HashMap;
 
 use super::frame::{Frame, Kind};
 use crate::ids::{GroupId, LogIndex, Seq};
 
-/// Index of one full file.
+/// Summary of one journal file.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    /// Highest entry of each group in the file; for replicas the number of the last frame with an entry.
+    /// Highest log index of each group in the file; for a replica, the LSN of its last entry.
     pub(crate) highest: HashMap<GroupId, LogIndex>,
-    /// Messages in its entries.
+    /// Messages in the file's entries.
     pub(crate) messages: Spans,
-    /// Messages that an earlier use may have left after the entries.
+    /// Messages that may be left after the entries from before the file was recycled.
     pub(crate) stale: Spans,
-    /// Whether the file is damaged: it is kept aside and not reused.
+    /// Whether the file is damaged: it is quarantined instead of recycled.
     pub(crate) damaged: bool,
-    /// Whether a sync of the file failed: its cached pages are unreliable, and it is not reused.
+    /// Whether a sync of the file failed: its cached pages are unreliable, so it is not recycled.
     pub(crate) doubtful: bool,
-    /// Whether the file is encrypted. An encrypted store does not reuse other files, whose content would stay readable.
+    /// Whether the file is encrypted. An encrypted store does not recycle unencrypted files, whose content would stay
+    /// readable.
     pub(crate) sealed: bool,
 }
 
 impl Contents {
-    /// Notes an entry.
+    /// Records an entry of an unreplicated group.
     pub(crate) fn note(&mut self, frame: &Frame) {
         let highest = self.highest.entry(frame.group).or_default();
         *highest = (*highest).max(frame.index);
@@ -33,8 +34,8 @@ impl Contents {
         }
     }
 
-    /// Records a frame of a replica's log. Later entries may replace earlier ones there, so the last counts and not the
-    /// highest.
+    /// Records a frame of a replica's log. Later entries may replace earlier ones, so this tracks the last LSN instead
+    /// of the highest index.
     pub(crate) fn note_member(&mut self, frame: &Frame) {
         if frame.kind != Kind::Head || frame.restarts() {
             self.highest.insert(frame.group, LogIndex(frame.lsn));
@@ -44,14 +45,14 @@ impl Contents {
         }
     }
 
-    /// Notes that `group` is a replica from now on. Its entries in the file are needed until frame `lsn` is released.
+    /// Records that `group` is a replica from now on. Its entries in the file are needed until frame `lsn` is released.
     pub(super) fn join(&mut self, group: GroupId, lsn: u64) {
         if let Some(highest) = self.highest.get_mut(&group) {
             *highest = LogIndex(lsn);
         }
     }
 
-    /// Messages that stay readable when the file is reused.
+    /// Returns the messages that may stay readable when the file is recycled.
     pub(crate) fn into_stale(self) -> Spans {
         let mut stale = self.stale;
         stale.is_unknown |= self.messages.is_unknown;
@@ -62,7 +63,7 @@ impl Contents {
     }
 }
 
-/// Range of messages per group that may be in a file.
+/// For each group, the range of sequences that may be in a file.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Spans {
     by_group: HashMap<GroupId, (Seq, Seq)>,
@@ -70,7 +71,7 @@ pub(crate) struct Spans {
 }
 
 impl Spans {
-    /// Index of a file from an earlier start, which may have any message.
+    /// Ranges for a file from before the last start, which may contain any message.
     pub(crate) fn unknown() -> Self {
         Self {
             by_group: HashMap::new(),
@@ -90,7 +91,7 @@ impl Spans {
         *span = (span.0.min(first), span.1.max(last));
     }
 
-    /// Whether the file may have one of `seqs`.
+    /// Whether the file may contain one of `seqs`.
     pub(crate) fn may_hold(&self, group: GroupId, seqs: &[Seq]) -> bool {
         let within = |(first, last): &(Seq, Seq)| seqs.iter().any(|s| first <= s && s <= last);
         self.is_unknown || self.by_group.get(&group).is_some_and(within)

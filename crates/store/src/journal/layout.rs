@@ -10,7 +10,7 @@ use crate::disk::{DIRECT_BYTES, ZEROS, direct_rest};
 use crate::ids::{GroupId, Seq};
 use crate::seal::{SEAL_BYTES, Sealer};
 
-/// Largest gap between frames, bytes.
+/// Maximum padding between frames, bytes.
 pub(super) const GAP_BYTES_MAX: usize = DIRECT_BYTES + BODY_AT;
 
 /// Position and context of a round's frames.
@@ -19,12 +19,12 @@ pub(super) struct FrameContext<'a> {
     pub(super) sealer: Option<&'a Sealer>,
     /// Offset in the file.
     pub(super) at: u64,
-    /// Number of the first frame.
+    /// LSN of the first frame.
     pub(super) lsn: u64,
     pub(super) synced: u64,
-    /// Last frame of a replica that is no longer needed.
+    /// Returns a replica's last released LSN.
     pub(super) released: &'a dyn Fn(GroupId) -> u64,
-    /// Whether the frames are written with direct I/O.
+    /// Whether the round is large, so that frames are aligned for zero-copy direct I/O.
     pub(super) large: bool,
 }
 
@@ -35,11 +35,11 @@ pub(super) struct Layout {
     bodies: Vec<Bytes>,
     /// Frames that hold entries.
     pub(super) entries: Vec<Frame>,
-    /// Entries of replicas: index, offset and length.
+    /// Frames of replicas: index in `entries`, file offset and length.
     pub(super) of_members: Vec<(usize, u64, usize)>,
     /// Bytes of all frames with padding.
     pub(super) total: u64,
-    /// Number of the next frame.
+    /// LSN of the next frame.
     pub(super) next_lsn: u64,
 }
 
@@ -99,8 +99,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Fills the page with a frame without content, so that the body of the next is page aligned and can be written
-    /// from where it is in memory.
+    /// Pads to the next page boundary with a marker frame, so that the next body has the same alignment in the file as
+    /// in memory and can be written without a copy.
     fn fill_page(&mut self, place: &FrameContext<'_>) -> Result<(), AppendError> {
         let gap = match direct_rest(place.at + self.total) {
             0 => return Ok(()),
@@ -111,7 +111,7 @@ impl Layout {
         self.push(place, &mark, Bytes::from_static(&ZEROS[..gap - BODY_AT]))
     }
 
-    /// Parts to write, in order: frames with their padding.
+    /// Returns the slices to write, in order: headers, bodies and padding.
     pub(super) fn parts(&self) -> Vec<&[u8]> {
         let mut parts: Vec<&[u8]> = Vec::with_capacity(self.heads.len() * 3 + 1);
         for (head, body) in self.heads.iter().zip(&self.bodies) {
@@ -122,7 +122,7 @@ impl Layout {
     }
 }
 
-/// Bytes of an entry's content.
+/// Returns the bytes of an entry's body.
 pub(super) const fn body_bytes(body: &EntryBody) -> &Bytes {
     match body {
         EntryBody::Messages(batch) => &batch.body,
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn frames_whose_bodies_are_lent_begin_with_a_page() {
-        // The memory of the first batch is where it happens to be.
+        // The builder does not align its first batch.
         let found = frames(true);
         let later: Vec<_> = found.iter().filter(|f| f.2 > 1).collect();
         assert_eq!(later.len(), 2);

@@ -1,5 +1,11 @@
-//! Lends small rounds to a thread of the caller. Waking the journal's thread and being woken by it takes longer than the
-//! sync of a quick disk. The journal's thread watches meanwhile, and takes over when a round is left undone.
+//! Inline commit: a caller's thread writes and syncs small rounds itself. On a fast disk, waking the journal thread and
+//! being woken by it takes longer than the sync.
+//!
+//! The journal thread enables inline commit after a round, if its queue is empty and syncs are fast. It then unlocks
+//! the writer and acts as a watchdog. An append offers its round to the [`InlineCommitter`], which calls
+//! [`InlineWriter::write`]. The journal thread takes over again when an offer is declined, a round is too large or
+//! needs more file space, syncs become slow, other work arrives, or no round starts for [`WATCH_INTERVAL`]. Both
+//! threads take entries from the same queue while holding the writer's lock, so the order is preserved.
 
 use std::cell::Cell;
 use std::fmt;
@@ -11,48 +17,52 @@ use parking_lot::{Mutex, MutexGuard};
 use super::writer::Writer;
 use super::{Queue, Shared};
 
-/// Most bytes of a lent round. Larger ones go to the journal's thread, so that the borrower reads on during the sync.
+/// Maximum size of an inline round, bytes. Larger rounds go to the journal thread, so that the caller can keep reading
+/// during the sync.
 pub(super) const BYTES_MAX: usize = 64 * 1024;
-/// The same for entries of replicas, whose worker has earlier entries to send or apply meanwhile.
+/// The limit for entries of replicas, whose caller has earlier entries to send or apply in the meantime.
 pub(super) const REPLICA_BYTES_MAX: usize = 12 * 1024;
-/// Longest average sync at which rounds are lent.
+/// Maximum average sync latency for inline commit.
 const SYNC_MAX: Duration = Duration::from_micros(500);
-/// Interval at which the journal's thread looks whether lent rounds go on.
+/// Interval at which the journal thread checks that inline rounds are still starting.
 const WATCH: Duration = Duration::from_millis(2);
-/// Weight of the last sync in the average, as a divisor.
+/// The latest sync has a weight of one in this many in the moving average.
 const AVERAGE_SHARE: u32 = 8;
 
 thread_local! {
     static IS_WRITING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether this thread writes a lent round, for which the journal's thread would wait.
+/// Whether this thread is writing an inline round. The journal thread waits for that round, so it cannot be joined from
+/// here.
 pub(super) fn is_writing() -> bool {
     IS_WRITING.get()
 }
 
-/// A caller that has time to write rounds of the journal itself. See [`Store::lend_rounds`](crate::Store::lend_rounds).
+/// A caller that can write journal rounds on its own thread. See
+/// [`Store::enable_inline_commit`](crate::Store::enable_inline_commit).
 pub trait Borrower: Send + Sync {
-    /// Offers a round. `true` promises to call [`Rounds::write`] soon. Called inside an append, so
-    /// it must neither wait nor use the store.
+    /// Offers a round. Returning `true` commits the caller to calling [`InlineWriter::write`] soon. Runs inside an
+    /// append, so it must neither block nor use the store.
     fn offer(&self) -> bool;
 
-    /// Warns that [`Rounds::write`] may block for long, so that other threads take over the caller's work.
+    /// Warns that [`InlineWriter::write`] may block for a long time, so that other threads can take over the caller's
+    /// work.
     fn stalls(&self);
 }
 
-/// State of lending, under the queue's lock.
+/// State of inline commit, guarded by the queue's lock.
 #[derive(Debug, Default)]
 pub(super) struct Lending {
-    /// Whether the journal's thread only watches.
+    /// Whether rounds are offered to the committer while the journal thread only watches.
     is_open: bool,
-    /// Whether the borrower has accepted a round and not begun it.
+    /// Whether the committer has accepted a round and not started it yet.
     is_promised: bool,
-    /// Number of lent rounds.
+    /// Number of inline rounds started.
     begun: u64,
 }
 
-/// Average time of recent syncs.
+/// Moving average of the sync latency.
 #[derive(Debug, Default)]
 pub(super) struct Pace(Duration);
 
@@ -62,7 +72,7 @@ impl Pace {
     }
 }
 
-/// The borrower's access to the journal. It does nothing once the store is closed.
+/// Handle with which an [`InlineCommitter`] writes rounds. Does nothing once the store is closed.
 pub struct Rounds(pub(super) Weak<Mutex<Writer>>);
 
 impl fmt::Debug for Rounds {
@@ -72,7 +82,7 @@ impl fmt::Debug for Rounds {
 }
 
 impl Rounds {
-    /// Writes, syncs and completes the waiting entries on this thread, unless the journal's thread has taken over.
+    /// Writes, syncs and completes the queued entries on this thread, unless the journal thread has taken over.
     pub fn write(&self) {
         let Some(writer) = self.0.upgrade() else { return };
         let Some(mut writer) = writer.try_lock() else {
@@ -104,7 +114,8 @@ impl Rounds {
 }
 
 impl Shared {
-    /// Finds a thread for the entry that was just queued; the borrower's only for a round of up to `bytes_max`.
+    /// Offers the entry that was just queued to the inline committer if the round has at most `bytes_max`. Otherwise
+    /// wakes the journal thread.
     pub(super) fn announce(&self, mut queue: MutexGuard<'_, Queue>, bytes_max: usize) {
         queue.since.get_or_insert_with(Instant::now);
         let is_lent = queue.lending.is_open
@@ -117,14 +128,15 @@ impl Shared {
         }
     }
 
-    /// Ends lending and wakes the journal's thread.
+    /// Disables inline commit and wakes the journal thread.
     fn hand_over(&self, mut queue: MutexGuard<'_, Queue>) {
         queue.lending.is_open = false;
         drop(queue);
         self.wake.notify_one();
     }
 
-    /// Lends rounds until none begins for a while, or there is work for the journal's thread.
+    /// Keeps inline commit enabled until no round starts for [`WATCH_INTERVAL`], or there is work for the journal
+    /// thread.
     fn watch(&self) {
         let mut queue = self.queue.lock();
         queue.lending.is_open = queue.is_idle();
@@ -139,12 +151,13 @@ impl Shared {
 }
 
 impl Writer {
-    /// Whether the next round is likely to be one quick write and sync.
+    /// Whether the next round is likely to be a single fast write and sync.
     fn may_lend(&self) -> bool {
         self.pace.0 <= SYNC_MAX && self.unsynced.is_empty() && self.held.is_empty() && !self.heads.lets_go
     }
 
-    /// Lends rounds for as long as that goes well; returns whether the journal's thread has waited.
+    /// Unlocks the writer for inline commits, for as long as they keep coming. Returns whether the journal thread
+    /// waited.
     pub(super) fn lend(writer: &mut MutexGuard<'_, Self>) -> bool {
         let shared = Arc::clone(&writer.shared);
         let Some(borrower) = shared.borrower.get() else {
@@ -193,7 +206,7 @@ mod tests {
         Store::open(Arc::new(disk.clone()), "/s".as_ref(), &StoreOptions::default()).unwrap()
     }
 
-    /// Appends `bytes` of `n`. The receiver gets the thread that completes the entry.
+    /// Appends a command of `bytes` filled with `n`. The receiver gets the id of the thread that completes the entry.
     fn append(log: &Log, n: u64, bytes: usize) -> Receiver<ThreadId> {
         let (sender, receiver) = sync_channel(1);
         let body = EntryBody::Command(Bytes::from(n.to_le_bytes().repeat(bytes / 8)));
@@ -217,7 +230,7 @@ mod tests {
             let done = append(&log, count, if is_large { 2 * BYTES_MAX } else { 8 });
             let is_offered = offered.try_recv().is_ok();
             assert!(!(is_offered && is_large));
-            // Now and then the borrower breaks its promise.
+            // Sometimes the committer accepts a round and never writes it.
             if is_offered && count % 10 == 0 {
                 broken += 1;
             } else if is_offered {

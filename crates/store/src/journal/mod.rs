@@ -1,5 +1,19 @@
-//! The journal of a store, shared by all groups. One sync acknowledges everything that waits. Knows frames and groups,
-//! not messages.
+//! The journal: a write-ahead log shared by all groups of a store. It deals in frames and groups, not messages.
+//!
+//! Group commit: appends from any thread join one queue. The writer takes the queued entries as a round, writes them as
+//! frames with consecutive log sequence numbers (LSNs), syncs once, and runs their completions in order. Meanwhile the
+//! next round accumulates. An entry is acknowledged only after the sync that covers it, unless it is relaxed or the
+//! mode is [`SyncMode::Interval`]; a round with a replica's hard state is always synced.
+//!
+//! The writer is in one of these states:
+//!
+//! - Normal.
+//! - Retrying after a transient error. After a failed sync it rewrites the unsynced entries from memory to a new file.
+//! - Disk full. Messages are refused, commands use the reserved space, and entries of replicas wait for space.
+//! - Poisoned by any other I/O error. Every append fails until the store is opened again.
+//!
+//! A file is synced before the next one is started, and is freed once all groups have released its entries after a
+//! checkpoint. A crash leaves every synced frame, possibly followed by a torn tail that recovery discards.
 
 mod again;
 pub(crate) mod correct;
@@ -46,11 +60,11 @@ pub use lend::{Borrower, Rounds};
 pub(crate) use room::Uncopied;
 pub use stats::JournalStats;
 
-/// Name of the file that reserves space.
+/// Name of the file that reserves space for a full disk.
 const RESERVE: &str = "RESERVE";
 
-/// Files kept for reuse: as many as one checkpoint of a busy stream frees. Removing one more and creating it again
-/// would take longer than several rounds.
+/// Number of files kept for recycling: as many as one checkpoint of a busy stream frees. Removing a file and creating
+/// it again would take longer than several rounds.
 const SPARES_MAX: usize = 10;
 
 /// When appended entries are synced.
@@ -87,10 +101,10 @@ pub(crate) struct Pending {
     pub(crate) group: GroupId,
     pub(crate) index: LogIndex,
     pub(crate) body: EntryBody,
-    /// Whether messages of the group were refused: later ones are too, until the owner resumes.
+    /// The group's flag that messages were refused. Later messages are refused too, until the owner resumes.
     pub(crate) refused: Arc<AtomicBool>,
     pub(crate) relaxed: bool,
-    /// Fields of a replica's log.
+    /// Extra fields if the entry belongs to a replica's log.
     pub(crate) part: Option<Arc<part::Part>>,
     pub(crate) done: Completion,
 }
@@ -99,14 +113,14 @@ pub(crate) struct Pending {
 struct Queue {
     pending: Vec<Pending>,
     bytes: usize,
-    /// When the first of `pending` came.
+    /// When the oldest entry in `pending` was queued.
     since: Option<Instant>,
     released: Vec<(GroupId, Option<LogIndex>)>,
     erasures: Vec<Erasure>,
-    /// A segment or a checkpoint found no space.
+    /// Whether writing a segment or checkpoint failed for lack of space.
     is_full: bool,
     stop: bool,
-    /// Whether the thread has ended, so that nobody answers.
+    /// Whether the journal thread has exited, so that requests would never be answered.
     ended: bool,
     flush: Vec<std::sync::mpsc::SyncSender<()>>,
     poison: Option<String>,
@@ -114,7 +128,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// Whether there is work besides entries, which only the journal's thread does.
+    /// Whether there is work other than entries, which only the journal thread does.
     const fn has_chores(&self) -> bool {
         let is_asked = !self.flush.is_empty() || !self.released.is_empty() || !self.erasures.is_empty();
         is_asked || self.is_full || self.stop
@@ -135,20 +149,20 @@ pub(crate) struct Shared {
     wake: Condvar,
     borrower: OnceLock<Box<dyn Borrower>>,
     stats: Mutex<JournalStats>,
-    /// Groups that need old files and are asked for a checkpoint.
+    /// Groups that pin old files and are asked to checkpoint.
     pinning: Mutex<Vec<GroupId>>,
     full: AtomicBool,
-    /// Whether the disk was full and the reserved space is not back yet.
+    /// Whether the disk was full and the reserve has not been allocated again.
     out_of_space: AtomicBool,
-    /// Whether there is little more free space than segments will need.
+    /// Whether free space barely exceeds what segments will need.
     low: AtomicBool,
-    /// Bytes of messages, of all streams, that are not in a segment yet.
+    /// Total bytes of all streams' messages that are not in a segment yet.
     uncopied: Arc<AtomicU64>,
-    /// The last frame known to be on disk.
+    /// Last durable LSN.
     synced: AtomicU64,
     /// Start of the write in progress.
     writing_since: Mutex<Option<Instant>>,
-    /// Reasons why writing waits, for the log.
+    /// Reasons for write retries, for the server's log.
     troubles: Mutex<Vec<String>>,
 }
 
@@ -157,7 +171,7 @@ impl Shared {
         self.queue.lock().poison.clone()
     }
 
-    /// Ends all writing; the first reason is kept, and returned.
+    /// Poisons the journal, which stops all writing. Keeps and returns the first reason.
     pub(crate) fn set_poison(&self, why: &str) -> String {
         self.queue
             .lock()
@@ -167,7 +181,7 @@ impl Shared {
     }
 }
 
-/// Answers all waiting callers when the thread ends, even by a panic.
+/// Unblocks all waiting callers when the journal thread exits, even by a panic.
 struct Ended(Arc<Shared>);
 
 impl Drop for Ended {
@@ -192,7 +206,7 @@ pub(crate) struct Settings {
     pub(crate) file_bytes: u64,
     /// Space reserved for a full disk, bytes.
     pub(crate) reserve_bytes: u64,
-    /// Number of full files above which groups are asked for checkpoints.
+    /// Number of full files above which groups are asked to checkpoint.
     pub(crate) files_max: usize,
     /// Whether a simulation runs the journal step by step, without threads.
     pub(crate) is_stepped: bool,
@@ -202,7 +216,7 @@ pub(crate) struct Settings {
 pub(crate) struct Journal {
     shared: Arc<Shared>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
-    /// The writer of the thread, for lent rounds.
+    /// The journal thread's writer, for inline commits.
     lent: Weak<Mutex<writer::Writer>>,
     /// The writer in a simulation, which runs every round itself.
     stepped: Option<Mutex<writer::Writer>>,
@@ -220,16 +234,16 @@ impl std::fmt::Debug for Journal {
 #[derive(Debug)]
 pub(crate) struct Start {
     pub(crate) next_lsn: u64,
-    /// Last valid frame.
+    /// LSN of the last valid frame.
     pub(crate) last_lsn: u64,
     pub(crate) next_file: u64,
     pub(crate) files: Vec<(u64, Contents)>,
     pub(crate) released: HashMap<GroupId, LogIndex>,
-    /// Newest heads of replicas.
+    /// Latest hard state of each replica.
     pub(crate) heads: HashMap<GroupId, part::ReplicaHead>,
-    /// Content of the file that names the journal file in use.
+    /// Content of `NEWEST`, which names the current file.
     pub(crate) newest: newest::Record,
-    /// Path of the file that records how far the journal was durable.
+    /// Path of `WITNESS`, which records how far the journal was durable.
     pub(crate) witness: PathBuf,
 }
 
@@ -289,7 +303,7 @@ impl Journal {
         })
     }
 
-    /// Hands an entry to the writer. `relaxed` entries need not be synced before they are acknowledged.
+    /// Queues an entry for the writer. `relaxed` entries are acknowledged without waiting for a sync.
     pub(crate) fn append(&self, pending: Pending) -> Result<(), AppendError> {
         let mut queue = self.shared.queue.lock();
         if let Some(why) = &queue.poison {
@@ -307,7 +321,8 @@ impl Journal {
         Ok(())
     }
 
-    /// The same for replicas, whose log has no gaps: a refused entry comes back with the reason.
+    /// Queues an entry of a replica. If the journal is closed or poisoned, returns the entry's completion with the
+    /// error.
     pub(crate) fn send(&self, pending: Pending) -> Result<(), (Completion, AppendError)> {
         let mut queue = self.shared.queue.lock();
         if let Some(why) = &queue.poison {
@@ -322,13 +337,13 @@ impl Journal {
         Ok(())
     }
 
-    /// Offers small rounds to `borrower` from now on, if it is the first.
+    /// Offers small rounds to `committer` from now on, unless another committer is already registered.
     pub(crate) fn lend(&self, borrower: Box<dyn Borrower>) -> Rounds {
         let _only_the_first = self.shared.borrower.set(borrower);
         Rounds(Weak::clone(&self.lent))
     }
 
-    /// The last frame known to be on disk.
+    /// Last durable LSN.
     pub(crate) fn synced(&self) -> u64 {
         self.shared.synced.load(Ordering::Acquire)
     }
@@ -351,7 +366,7 @@ impl Journal {
         self.shared.wake.notify_one();
     }
 
-    /// Has deleted messages overwritten, after all entries appended so far are written.
+    /// Requests that erased messages be overwritten, after all entries appended so far are written.
     pub(crate) fn erase(&self, erasure: Erasure) {
         let mut queue = self.shared.queue.lock();
         if !queue.stop {
@@ -361,12 +376,12 @@ impl Journal {
         self.shared.wake.notify_one();
     }
 
-    /// Groups that should make a checkpoint so that old files can be used again.
+    /// Returns the groups that should checkpoint so that old files can be recycled.
     pub(crate) fn pinning(&self) -> Vec<GroupId> {
         self.shared.pinning.lock().clone()
     }
 
-    /// Whether `group` should make a checkpoint so that old files can be reused.
+    /// Whether `group` should checkpoint so that old files can be recycled.
     pub(crate) fn is_pinning(&self, group: GroupId) -> bool {
         self.shared.pinning.lock().contains(&group)
     }
@@ -387,23 +402,23 @@ impl Journal {
         queue.flush.push(sender);
         drop(queue);
         self.shared.wake.notify_one();
-        // The thread has ended if this fails, and then nothing waits any more.
+        // Returns once the sender is dropped: after the flush, or when the journal thread exits.
         let _ended = receiver.recv();
     }
 
-    /// Why the journal accepts nothing more, if it does not.
+    /// Returns why the journal is poisoned, if it is.
     pub(crate) fn poison(&self) -> Option<String> {
         self.shared.poison()
     }
 
-    /// Ends all writing: a sync failed.
+    /// Poisons the journal, for example after a failed sync. This stops all writing.
     pub(crate) fn set_poison(&self, why: &str) {
         self.shared.set_poison(why);
     }
 
-    /// Notes that a segment or checkpoint found no space: they get the reserved space, and messages are refused until
-    /// there is more. Otherwise the journal would continue in its existing files, and nothing could be copied out of
-    /// them.
+    /// Reports that a segment or checkpoint ran out of space. The reserve is released for them, and messages are
+    /// refused until there is more space. Otherwise the journal would keep filling its existing files, and nothing
+    /// could be drained from them.
     pub(crate) fn give_way(&self) {
         self.shared.queue.lock().is_full = true;
         self.shared.wake.notify_one();
@@ -414,7 +429,7 @@ impl Journal {
         self.shared.full.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk was full and the reserved space is in use.
+    /// Whether the disk was full and the reserve is still released.
     pub(crate) fn is_out_of_space(&self) -> bool {
         self.shared.out_of_space.load(Ordering::Relaxed)
     }
@@ -424,17 +439,17 @@ impl Journal {
         self.is_full() || self.shared.low.load(Ordering::Relaxed)
     }
 
-    /// Counter for a stream's bytes that are not in segments yet.
+    /// Returns a counter for a stream's bytes that are not in segments yet.
     pub(crate) fn uncopied(&self) -> Uncopied {
         Uncopied::new(Arc::clone(&self.shared.uncopied))
     }
 
-    /// Takes the reasons for which writing waited since the last call.
+    /// Takes the reasons for write retries since the last call.
     pub(crate) fn take_troubles(&self) -> Vec<String> {
         std::mem::take(&mut self.shared.troubles.lock())
     }
 
-    /// Time for which the round in progress has been written, or the next has waited.
+    /// Returns how long the current round has been in progress or the next one has been queued, whichever is longer.
     pub(crate) fn writing_for(&self) -> Duration {
         let writing = *self.shared.writing_since.lock();
         let since = writing.into_iter().chain(self.shared.queue.lock().since).min();
@@ -445,13 +460,13 @@ impl Journal {
         *self.shared.stats.lock()
     }
 
-    /// Writes everything that waits, syncs, and ends the thread.
+    /// Writes and syncs all queued entries, and stops the thread.
     pub(crate) fn stop(&self) {
         self.shared.queue.lock().stop = true;
         self.shared.wake.notify_one();
         self.step();
         let thread = self.thread.lock().take();
-        // A completion may drop the last reference; the thread ends by itself then.
+        // A completion may drop the last reference. The journal thread then exits without being joined.
         let is_other = |t: &std::thread::JoinHandle<()>| t.thread().id() != std::thread::current().id();
         if let Some(thread) = thread.filter(|t| is_other(t) && !lend::is_writing()) {
             let _panicked = thread.join();

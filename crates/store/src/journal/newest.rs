@@ -1,6 +1,7 @@
-//! The file `NEWEST` names the journal file in use. Without it a loss of that file would go unnoticed, since no later file
-//! follows it. It lists the earlier files that are still needed, since a lost one looks like one that was freed. It also marks
-//! replicas that may have forgotten their promises, until each of them has noticed.
+//! The file `NEWEST`, which lets recovery detect lost journal files. It names the current file, whose loss no later
+//! file would reveal, and lists the earlier files that are still needed, since a lost file looks like a freed one. It
+//! also records the LSN of a loss, so that each affected replica learns that its vote or entries may be gone, even
+//! after more restarts.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -11,26 +12,26 @@ use crate::disk::{Disk, DiskFile, ZEROS, read_file};
 
 const NAME: &str = "NEWEST";
 const MAGIC: [u8; 8] = *b"NJNEWE01";
-/// Start of the magic in every version; two digits follow.
+/// Prefix of the magic in every version; two digits follow.
 const FAMILY: &[u8] = b"NJNEWE";
 /// Offset of the second copy.
 const SECOND_AT: usize = 4096;
 const FILE_BYTES: u64 = 2 * SECOND_AT as u64;
 /// Bytes that the checksum covers.
 const CHECKED: usize = 40;
-/// Most needed files that a copy lists, so that it fits its page.
+/// Maximum number of needed files that a copy lists, so that it fits in one page.
 const NEEDED_MAX: usize = 500;
 
 /// Content of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Record {
-    /// Counts the writes; the copy with the higher one counts.
+    /// Write counter. The copy with the higher value is current.
     pub(super) count: u64,
-    /// The journal file in use; 0 if no file is needed.
+    /// Id of the current journal file; 0 if no file is needed.
     pub(super) id: u64,
-    /// Its size when it came into use, bytes. Files never shrink.
+    /// Size of that file when it became current, bytes. Files never shrink.
     pub(super) bytes: u64,
-    /// Last frame that may be lost. Replicas without a later head do not know what they promised.
+    /// Highest LSN that may be lost. A replica without a later hard state cannot trust its vote or log.
     pub(crate) lost: u64,
     /// Journal files that must exist. The list may be incomplete; earlier versions wrote none.
     pub(super) needed: Vec<u64>,
@@ -81,7 +82,7 @@ fn list_checksum(checked: &[u8], list: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// The list at the start of `bytes`, if it belongs to the `checked` fields.
+/// Decodes the list at the start of `bytes`, if it belongs to the `checked` fields.
 fn decode_needed(checked: &[u8], bytes: &[u8]) -> Option<Vec<u64>> {
     let mut fields = In(bytes);
     let count = fields.count().filter(|count| *count <= NEEDED_MAX)?;
@@ -90,19 +91,19 @@ fn decode_needed(checked: &[u8], bytes: &[u8]) -> Option<Vec<u64>> {
     (fields.u32()? == list_checksum(checked, list)).then_some(needed)
 }
 
-/// Content of the file.
+/// Result of reading both copies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Found {
-    /// The newer copy that verifies.
+    /// The newer intact copy.
     pub(super) record: Record,
-    /// Whether both copies verify. Otherwise a later file may be in use than the one named.
+    /// Whether both copies are intact. If not, the current journal file may be later than the one named.
     pub(super) is_whole: bool,
 }
 
-/// Reads the file in the journal's folder. Stores of earlier versions have none.
+/// Reads `NEWEST` in the journal's folder. Stores of earlier versions have none.
 ///
 /// # Errors
-/// As the disk says, and when a later version wrote it.
+/// On an I/O error, and when a later version wrote the file.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Found> {
     let path = dir.join(NAME);
     let content = match read_file(disk, &path) {
@@ -121,7 +122,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Found> {
     })
 }
 
-/// Recognises the magic of a later version, which both copies have.
+/// Recognises the magic of a later version. Both copies must have it.
 fn unknown([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     let magic = *first.first_chunk::<8>()?;
     let digits = magic.strip_prefix(FAMILY)?;
@@ -129,7 +130,7 @@ fn unknown([first, second]: [&[u8]; 2]) -> Option<[u8; 8]> {
     (is_later && second.starts_with(&magic)).then_some(magic)
 }
 
-/// Writes the file.
+/// Writer of `NEWEST`.
 #[derive(Debug)]
 pub(super) struct Newest {
     disk: Arc<dyn Disk>,
@@ -152,10 +153,10 @@ impl Newest {
         &self.record
     }
 
-    /// Names file `id`, which has `bytes`, lists the `needed` files, and syncs that.
+    /// Durably records file `id`, of size `bytes`, as current, with the list of `needed` files.
     ///
     /// # Errors
-    /// As the disk says. The file then names the one before, and this can be repeated.
+    /// On an I/O error. `NEWEST` then still names the previous file, and the call can be retried.
     pub(super) fn name(&mut self, id: u64, bytes: u64, needed: Vec<u64>) -> io::Result<()> {
         self.write(Record {
             id,
@@ -165,7 +166,7 @@ impl Newest {
         })
     }
 
-    /// Writes `record` over the older copy. A new file gets its space first, and the record twice.
+    /// Overwrites the older copy with `record`. A new file is allocated first, and gets both copies.
     pub(super) fn write(&mut self, record: Record) -> io::Result<()> {
         let count = self.record.count + 1;
         let record = Record { count, ..record };
@@ -175,7 +176,7 @@ impl Newest {
         };
         let is_new = file.len()? < FILE_BYTES;
         if is_new {
-            // On a full disk nothing may be named: the journal file is removed again.
+            // Allocate first: on a full disk the journal file is removed again, so no copy may name it.
             file.write_at(&mut [IoSlice::new(&ZEROS), IoSlice::new(&ZEROS)], 0)?;
         }
         let copy = record.encode();

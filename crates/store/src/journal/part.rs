@@ -1,5 +1,6 @@
-//! The journal's part in replication: it keeps entries with their terms, and votes, which are always synced. A
-//! replica's newest head is copied when its file is freed. Knows no elections.
+//! Journal support for raft logs: entries with their terms, and each replica's hard state (its vote and the start of
+//! its log), which is always synced. A replica's latest hard state is copied forward before its file is freed. Knows
+//! nothing of elections.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use crate::seeded;
 pub(crate) enum Role {
     /// An entry for the group's owner.
     Entry,
-    /// Entry of the replication itself.
+    /// An entry of raft itself.
     Own,
-    /// The vote and the beginning of the log.
+    /// The vote and the start of the log.
     Head {
-        /// Last frame of the group that is void.
+        /// The group's frames up to this LSN are void.
         since: u64,
         /// Whether all earlier frames are void.
         restarts: bool,
@@ -35,7 +36,7 @@ pub(crate) enum Role {
 pub(crate) struct Part {
     pub(crate) term: u64,
     pub(crate) role: Role,
-    /// Log that learns where the entry was written.
+    /// The log to notify of where the entry was written.
     pub(crate) log: Option<Arc<Log>>,
 }
 
@@ -44,28 +45,28 @@ impl Part {
         matches!(self.role, Role::Head { .. })
     }
 
-    /// Kind and `base_seq` of the frame. Frames of the group up to `released` are no longer needed.
+    /// Returns the frame's kind and `base_seq`. The group's frames up to LSN `released` are no longer needed.
     pub(super) fn fields(&self, kind: Kind, base_seq: Seq, released: u64) -> (Kind, Seq) {
         match self.role {
             Role::Entry => (kind, base_seq),
             Role::Own => (Kind::Own, Seq::ZERO),
-            // Files up to there may be gone.
+            // Files up to `released` may already be freed.
             Role::Head { since, restarts } => (Kind::Head, Frame::head_field(since.max(released), restarts)),
         }
     }
 }
 
 impl Entry {
-    /// Whether the entry is kept on a full disk, where messages are refused.
+    /// Whether the entry stays in its round when a full disk makes the journal refuse messages.
     pub(super) const fn is_kept(&self) -> bool {
         self.part.is_some() || matches!(self.body, EntryBody::Command(_))
     }
 }
 
-/// Newest head of a replica.
+/// Latest hard state of a replica: its vote and the last purged entry.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaHead {
-    /// File that has the head.
+    /// Id of the file that contains the frame.
     pub(crate) file: u64,
     pub(crate) lsn: u64,
     pub(crate) since: u64,
@@ -74,13 +75,13 @@ pub(crate) struct ReplicaHead {
     pub(crate) vote: Bytes,
 }
 
-/// Newest heads of all replicas.
+/// Latest hard states of all replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Heads {
     by_group: HashMap<GroupId, ReplicaHead>,
-    /// Groups whose newest vote may not be durable yet; until then the one before counts.
+    /// Groups whose latest hard state may not be durable yet. The previous one applies until it is.
     fresh: Vec<GroupId>,
-    /// Whether files may have become free.
+    /// Whether files may have become freeable.
     pub(super) lets_go: bool,
 }
 
@@ -105,14 +106,14 @@ impl Heads {
         self.by_group.remove(&group);
     }
 
-    /// Whether `file` has a newest head.
+    /// Whether `file` contains the latest hard state of any replica.
     pub(super) fn are_in(&self, file: u64) -> bool {
         self.by_group.values().any(|kept| kept.file == file)
     }
 }
 
 impl Writer {
-    /// Tells replicas where their entries were written.
+    /// Records written frames of replicas, and notifies their logs of the locations.
     pub(super) fn note_members(&mut self, entries: &[Entry], layout: &Layout) {
         let Some(current) = &mut self.current else { return };
         for (n, at, len) in &layout.of_members {
@@ -120,7 +121,8 @@ impl Writer {
             let Some(part) = &entry.part else { continue };
             if part.is_head() {
                 if !self.heads.has(entry.group) {
-                    // The group becomes a replica; its earlier entries are found by index.
+                    // The group becomes a replica: its earlier entries were tracked by index, and are by LSN from now
+                    // on.
                     self.files.join(entry.group, frame.lsn);
                     current.contents.join(entry.group, frame.lsn);
                     self.released.remove(&entry.group);
@@ -145,7 +147,7 @@ impl Writer {
         }
     }
 
-    /// Releases frames before heads that are durable now.
+    /// Releases the frames voided by hard states that have become durable.
     pub(super) fn settle_heads(&mut self) {
         if self.heads.fresh.is_empty() {
             return;
@@ -166,13 +168,14 @@ impl Writer {
         }
     }
 
-    /// Copies heads that are the only needed frames of their files, so that these can be freed.
+    /// Copies a hard state to the current file when it is the only needed frame of an old file, so that the file can be
+    /// freed.
     pub(super) fn carry_heads(&mut self) {
         if self.heads.is_empty() || seeded::has("heads-let-go") {
             return;
         }
         let free = self.files.free(&self.released);
-        // A replica that may have forgotten something would not notice it behind a copy.
+        // Do not copy a hard state from before a loss: the new LSN would hide the loss from its replica.
         let lost = self.files.lost();
         let is_doomed = |(_, kept): &(&GroupId, &ReplicaHead)| kept.lsn > lost && free.contains(&kept.file);
         let doomed = self.heads.by_group.iter().filter(is_doomed);
@@ -191,13 +194,13 @@ impl Writer {
         };
         let again: Vec<Entry> = doomed.map(again).collect();
         if !again.is_empty() {
-            // After a failure the files stay, and the next release repeats it.
+            // After a failure the files stay, and the next release retries.
             let _left = self.put_round(&again, true);
         }
     }
 }
 
-/// The newest head of a group, as recovery found it.
+/// Builds the hard state that `frame` in `file` records.
 pub(super) fn kept(frame: &Frame, file: u64, vote: Bytes) -> ReplicaHead {
     ReplicaHead {
         file,

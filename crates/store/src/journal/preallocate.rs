@@ -1,5 +1,5 @@
-//! Prepares the journal's next file in a separate thread: reserves its space, usually fills it, and makes its name
-//! durable. Switching to it then costs only a header, which is not written here.
+//! Preallocates the journal's next file on a separate thread: reserves its space, usually fills it with zeros, and
+//! makes its name durable. Rolling over to it then costs only the header, which is not written here.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,13 +10,13 @@ use super::files::CreateError;
 use super::held::Contents;
 use crate::disk::{Disk, DiskFile};
 
-/// The file to be made.
+/// The file to preallocate.
 #[derive(Debug)]
 pub(super) struct Wanted {
     pub(super) id: u64,
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
-    /// Whether recent rounds were large. Filling the file beforehand would then cost more than the syncs save.
+    /// Whether recent rounds were large. Zero-filling the file would then cost more than it saves in syncs.
     pub(super) large: bool,
 }
 
@@ -30,56 +30,56 @@ impl Wanted {
     }
 }
 
-/// A file to reuse.
+/// A freed file to recycle.
 #[derive(Debug)]
 pub(super) struct Spare {
     pub(super) path: PathBuf,
     pub(super) id: u64,
-    /// Index of its old entries.
+    /// Summary of its old entries.
     pub(super) contents: Contents,
 }
 
-/// Origin of a file that is prepared.
+/// Origin of a preallocated file.
 #[derive(Debug)]
 pub(super) enum Source {
-    /// A file to reuse.
+    /// A recycled file.
     Spare(Spare),
-    /// Zeros.
+    /// A new file.
     Fresh,
 }
 
-/// A file that has its name.
+/// A preallocated file under its final name.
 #[derive(Debug)]
 pub(super) struct Ready {
     pub(super) id: u64,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Entries that an earlier use left in it.
+    /// Entries left over from before it was recycled.
     pub(super) contents: Contents,
 }
 
-/// Result of preparing a file.
+/// Result of a preallocation.
 #[derive(Debug)]
 pub(super) enum Made {
     Ready(Ready),
-    /// The error, and the reused file if it is still usable.
+    /// The error, and the recycled file if it is still usable.
     Failed(CreateError, Option<(u64, Contents)>),
 }
 
-/// The next file, if one is being prepared.
+/// Runs the preallocation of the next file.
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
     thread: Option<JoinHandle<Made>>,
-    /// Last file that was attempted: one attempt each, since a full disk would cause one per entry.
+    /// Id of the last file attempted. Each file gets one attempt, or a full disk would cause one per entry.
     tried: Option<u64>,
 }
 
 impl Ahead {
-    /// Whether file `id` was asked for.
+    /// Whether the preallocation of file `id` was already started.
     pub(super) fn has(&self, id: u64) -> bool {
         self.tried == Some(id)
     }
 
-    /// Begins to make a file.
+    /// Starts preallocating a file.
     pub(super) fn begin(&mut self, disk: &Arc<dyn Disk>, dir: &Path, wanted: Wanted, source: Source) {
         self.tried = Some(wanted.id);
         let (disk, dir) = (Arc::clone(disk), dir.to_owned());
@@ -90,7 +90,7 @@ impl Ahead {
                 Err(error) => Made::Failed(error, None),
             },
         };
-        // If no thread starts, the file is made when needed.
+        // If the thread cannot start, the file is created when needed.
         let thread = std::thread::Builder::new().name("journal-next".into());
         self.thread = thread.spawn(make).ok();
     }
@@ -98,7 +98,7 @@ impl Ahead {
     /// Waits for the file.
     pub(super) fn finish(&mut self) -> Option<Made> {
         let made = self.thread.take()?.join();
-        // After a panic, which is logged, the file is made when needed.
+        // After a panic, which is logged, the file is created when needed.
         made.ok()
     }
 }
@@ -137,7 +137,7 @@ fn rename(disk: &dyn Disk, dir: &Path, wanted: &Wanted, spare: Spare) -> Made {
 fn fresh(disk: &dyn Disk, dir: &Path, wanted: &Wanted) -> Result<Ready, CreateError> {
     let file = disk.open(&wanted.path).map_err(CreateError::Write)?;
     if let Err(error) = wanted.set_aside(file.as_ref()) {
-        // The space is needed elsewhere. If this fails, the remaining name has no meaning.
+        // The space is needed elsewhere. If removal fails, recovery removes the unused file.
         let _left = disk.remove(&wanted.path);
         return Err(CreateError::Write(error));
     }

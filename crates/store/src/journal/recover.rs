@@ -1,8 +1,17 @@
-//! Reads the journal after a stop or crash: every whole entry in order, and all damage.
+//! Journal recovery: reads the journal after a stop or crash, and returns each group's entries in order, and all
+//! damage.
 //!
-//! An invalid frame is damage if later frames say that it was durable, else an interrupted write. Frames after an
-//! interrupted write were never acknowledged; recovery overwrites their heads, so that no later one takes them for
-//! entries.
+//! 1. Scan all files for frames, correcting single-bit errors, and sort the frames by LSN.
+//! 2. Take the highest `synced` field of any frame as the durable LSN. An invalid or missing frame up to that LSN is
+//!    damage: it is reported, its intact messages are salvaged, and later frames stay valid. The first one above that
+//!    LSN is a torn write, and ends the journal.
+//! 3. Compare with `NEWEST` and `WITNESS`, to detect lost files and a journal that was rolled back.
+//! 4. Record any loss in `NEWEST`. Then zero the headers of the frames after the torn write, rewrite the valid frames
+//!    above the durable LSN, sync, and remove unused files.
+//!
+//! No sync covered the discarded frames, so none was acknowledged as durable. Zeroing their headers keeps a later
+//! recovery from taking them for entries. Every frame that recovery returns is durable before a new one is written.
+//! Steps 1 to 3 change nothing, and fsck runs them alone.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -38,36 +47,36 @@ pub(crate) struct Recovered {
     pub(crate) start: Start,
     /// Entries of each group, in order.
     pub(crate) entries: HashMap<GroupId, Vec<Waiting>>,
-    /// Groups with emptied entries, so that the rest is incomplete.
+    /// Groups with erased entries, whose remaining entries are incomplete.
     pub(crate) erased: HashSet<GroupId>,
-    /// Newest heads of replicas.
+    /// Latest hard state of each replica.
     pub(crate) heads: HashMap<GroupId, ReplicaHead>,
     /// Groups with damaged entries.
     pub(crate) damaged: HashSet<GroupId>,
-    /// Damage, in words.
+    /// Descriptions of damage.
     pub(crate) damage: Vec<String>,
     /// Whether durable entries are lost.
     pub(crate) lossy: bool,
     /// Whether entries of unknown groups are lost.
     pub(crate) has_gap: bool,
-    /// Whether all files are empty: the journal is new, or its content is lost. It cannot tell which.
+    /// Whether all files are empty. A new journal cannot be told from one whose content is lost.
     pub(crate) is_blank: bool,
-    /// The file that named the newest journal file.
+    /// `NEWEST` as it was read.
     named: newest::Found,
-    /// File and offset of frames after an interrupted write.
+    /// File and offset of each frame after a torn write.
     cut: Vec<(u64, u64)>,
-    /// Files without valid content. One may be another name of a file in use, after a crash while it was renamed.
+    /// Files without valid content. After a crash during a rename, one may be a second name of a file in use.
     unused: Vec<u64>,
-    /// Valid frames that may exist only in cached pages, which a failed sync did not write and another would not
-    /// either. File, offset and bytes.
+    /// File, offset and bytes of valid frames that may exist only in the page cache. After a failed sync, another sync
+    /// would not write them.
     unsure: Vec<(u64, u64, Bytes)>,
 }
 
-/// Reads the journal of the store in `root` and overwrites frames after an interrupted write.
+/// Reads the journal of the store in `root`, and discards a torn tail on disk.
 pub(crate) fn recover(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> io::Result<Recovered> {
     let mut recovered = read(disk, root, vault)?;
     let dir = &root.join(FOLDER);
-    // First, since it says that files are lost that will be gone.
+    // Write `NEWEST` first: it records the loss of files that are about to be removed.
     recovered.name_newest(disk, dir)?;
     recovered.cut_off(disk, dir)?;
     Ok(recovered)
@@ -76,7 +85,7 @@ pub(crate) fn recover(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) 
 /// Reads the journal of the store in `root`, changing nothing.
 ///
 /// # Errors
-/// As the disk says, and when a file is encrypted and `vault` does not open it.
+/// On an I/O error, and when `vault` cannot decrypt an encrypted file.
 pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> io::Result<Recovered> {
     let dir = &root.join(FOLDER);
     let mut ids: Vec<u64> = disk.list(dir)?.iter().filter_map(|n| files::id_of(n)).collect();
@@ -94,7 +103,7 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     let cut = found.split_off(whole_until(&found, first, synced));
     let mut recovered = Recovered {
         start: Start {
-            // Skips the numbers of cut frames, so that a later recovery cannot confuse them.
+            // Skip the LSNs of discarded frames, so that a later recovery cannot confuse them with new ones.
             next_lsn: highest + 1,
             last_lsn: found
                 .last()
@@ -148,11 +157,11 @@ pub(crate) fn read(disk: &Arc<dyn Disk>, root: &Path, vault: Option<&Vault>) -> 
     Ok(recovered)
 }
 
-/// Describes the loss of the journal file that was in use last, if it is missing or shorter than it was. `last_file` is the
-/// last with entries, and `sizes` has all that can be read.
+/// Describes the loss of the file that `NEWEST` names as current, if it is missing or has shrunk. `last_file` is the
+/// last file with entries, and `sizes` has the sizes of all readable files.
 fn lost_newest(newest: &newest::Found, last_file: u64, sizes: &HashMap<u64, u64>) -> Option<String> {
     let Record { id, bytes, .. } = newest.record;
-    // Entries in a later file come from an earlier version, which frees files without telling.
+    // Entries in a later file come from an earlier version, which frees files without updating `NEWEST`.
     if id == 0 || id < last_file || !newest.is_whole {
         return None;
     }
@@ -167,9 +176,9 @@ fn lost_newest(newest: &newest::Found, last_file: u64, sizes: &HashMap<u64, u64>
     ))
 }
 
-/// Describes the loss of each needed file that is not among `ids`. `last_file` is the last with entries.
+/// Describes the loss of each needed file that is not among `ids`. `last_file` is the last file with entries.
 fn lost_needed(newest: &newest::Found, last_file: u64, ids: &[u64]) -> Vec<String> {
-    // The list may be outdated, for the reasons for which the name may be.
+    // The list may be outdated for the same reasons as in `describe_lost_newest`.
     if newest.record.id < last_file || !newest.is_whole {
         return Vec::new();
     }
@@ -179,7 +188,7 @@ fn lost_needed(newest: &newest::Found, last_file: u64, ids: &[u64]) -> Vec<Strin
         .collect()
 }
 
-/// Describes the loss of a journal whose last frame is `end`, if the witness has seen a later one.
+/// Describes a rollback: the journal ends at LSN `end`, but `WITNESS` recorded a later frame as durable.
 fn lost_end(newest: &newest::Found, claim: Claim, end: u64) -> Option<String> {
     // A damaged copy of `NEWEST` may have been the write that voids the claim.
     let holds = newest.is_whole && newest.record.count <= claim.count;
@@ -191,10 +200,10 @@ fn lost_end(newest: &newest::Found, claim: Claim, end: u64) -> Option<String> {
     })
 }
 
-/// Fails if a file is encrypted, for stores opened without a key.
+/// Fails if any journal file is encrypted. Used for a store that has no `KEYS` file.
 ///
 /// # Errors
-/// If so, and as the disk says.
+/// If a file is encrypted or has an unknown format, and on an I/O error.
 pub(crate) fn refuse_sealed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for id in disk.list(dir)?.iter().filter_map(|n| files::id_of(n)) {
         let mut head = vec![0; files::HEADERS_BYTES];
@@ -211,7 +220,7 @@ pub(crate) fn refuse_sealed(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A file of an earlier start.
+/// Summary for a file from before this start, whose stale content is unknown.
 fn unread() -> Contents {
     Contents {
         stale: Spans::unknown(),
@@ -219,8 +228,8 @@ fn unread() -> Contents {
     }
 }
 
-/// Number of valid frames in `found`, which should start with `first`: those after the first gap above the synced mark
-/// belong to an interrupted write.
+/// Returns how many leading frames of `found` are valid, given that LSNs should start at `first`. Frames from the first
+/// gap or unverified frame above `synced` on belong to a torn write.
 fn whole_until(found: &[Found], first: u64, synced: u64) -> usize {
     let mut next = first;
     for (n, item) in found.iter().enumerate() {
@@ -241,7 +250,7 @@ fn whole_until(found: &[Found], first: u64, synced: u64) -> usize {
 }
 
 impl Recovered {
-    /// Reports gaps that a durable frame follows.
+    /// Reports suspected damage that lies before the durable LSN, where it cannot be a torn write.
     fn note_damage(&mut self, notes: Vec<Note>, synced: u64, contents: &mut HashMap<u64, Contents>) {
         for note in notes.into_iter().filter(|note| note.behind < synced) {
             contents.entry(note.file).or_default().damaged = true;
@@ -251,8 +260,8 @@ impl Recovered {
         }
     }
 
-    /// Reports losses that the remaining files do not show, and determines the next content of `NEWEST`. `last_file` is the
-    /// last of the files `ids` with entries.
+    /// Reports losses that only `NEWEST` and `WITNESS` reveal, and determines the next content of `NEWEST`. `last_file`
+    /// is the last of the files `ids` that has entries.
     fn note_losses(&mut self, last_file: u64, ids: &[u64], scan: &Scan<'_>, claim: Claim) {
         let end = self.start.last_lsn.max(scan.follows);
         let loss = lost_newest(&self.named, last_file, &scan.sizes);
@@ -266,7 +275,7 @@ impl Recovered {
         newest
             .needed
             .retain(|id| ids.contains(id) && !self.unused.contains(id));
-        // The next write must void the claim, also after `NEWEST` was lost or put back.
+        // The next write must void the claim, even if `NEWEST` was lost or rolled back.
         newest.count = newest.count.max(claim.count);
         if self.has_gap {
             newest.lost = self.start.next_lsn - 1;
@@ -278,16 +287,16 @@ impl Recovered {
 
     fn name_newest(&mut self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
         let wanted = self.start.newest.clone();
-        // A store without entries gets the file with the first.
+        // An empty store gets `NEWEST` with its first entry.
         let is_written = wanted == Record::default() || self.named.is_whole && wanted == self.named.record;
         if is_written {
             return Ok(());
         }
         let mut newest = Newest::new(Arc::clone(disk), dir, wanted.clone());
-        // Twice, since one copy may be damaged.
+        // Write twice, since one copy may be damaged.
         for _ in 0..2 {
             match newest.write(wanted.clone()) {
-                // The next journal file repeats it.
+                // Creating the next journal file writes `NEWEST` again.
                 Err(error) if is_full(&error) => break,
                 written => written?,
             }
@@ -300,8 +309,8 @@ impl Recovered {
         let group = item.frame.group;
         let content = contents.entry(item.file).or_insert_with(unread);
         let place = format!("journal {}: the entry at {}", files::name(item.file), item.offset);
-        // An interrupted write can leave old bytes, which may differ in one bit: above the synced mark this is no
-        // damage. Corrected frames are written again before any new ones.
+        // A torn write can leave old bytes that differ in a single bit, so above the durable LSN this is not damage.
+        // Corrected frames are rewritten before any new frame is written.
         let how = match item.how {
             How::Mended if item.frame.lsn > synced => How::Whole,
             how => how,
@@ -320,7 +329,7 @@ impl Recovered {
             self.damaged.remove(&group);
         }
         if item.frame.kind == Kind::Mark {
-            // Its group is unknown.
+            // A marker belongs to no group.
         } else if self.heads.contains_key(&group) {
             content.note_member(&item.frame);
         } else {
@@ -332,14 +341,14 @@ impl Recovered {
         self.entries.entry(group).or_default().extend(waiting);
     }
 
-    /// Reads the newest heads. Earlier frames are released.
+    /// Reads the vote of each replica's latest hard state, and releases the frames that it voids.
     fn read_votes(&mut self) {
         let (entries, damaged) = (&self.entries, &mut self.damaged);
         self.heads.retain(|group, kept| {
             let of_group = entries.get(group).map(Vec::as_slice).unwrap_or_default();
             let is_newest = |entry: &&Waiting| entry.frame().is_some_and(|frame| frame.lsn == kept.lsn);
             let vote = of_group.iter().rfind(is_newest).and_then(Waiting::command);
-            // Without its vote, a replica cannot know what it promised.
+            // A replica that lost its vote could vote twice, so it counts as damaged.
             damaged.extend(vote.is_none().then_some(*group));
             kept.vote = vote.unwrap_or_default();
             true
@@ -352,7 +361,7 @@ impl Recovered {
         self.start.released = released.collect();
     }
 
-    /// The readable part of a damaged entry.
+    /// Reports a damaged entry and returns its readable part.
     fn salvaged(&mut self, how: How, item: &Found, place: &str) -> Option<EntryBody> {
         let Frame { group, index, .. } = item.frame;
         match how {
@@ -376,8 +385,8 @@ impl Recovered {
         }
     }
 
-    /// Removes unused names and overwrites the heads of cut frames. Syncs that, and all valid frames, before anything
-    /// new is written.
+    /// Zeroes the headers of torn frames, rewrites valid frames that may not be durable, syncs, and removes unused
+    /// files. Runs before anything new is written.
     fn cut_off(&self, disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<()> {
         let heads = self.cut.iter().map(|(file, at)| (*file, *at, &[0; BODY_AT][..]));
         let frames = self
@@ -400,7 +409,7 @@ impl Recovered {
     }
 }
 
-/// Intact records of a damaged body, with a mark for each lost one.
+/// Returns the intact records of a damaged body, with a placeholder for each lost one.
 fn salvage(body: &[u8], base: Seq, count: u32) -> Batch {
     let mut out = Vec::with_capacity(body.len());
     let (mut at, mut next) = (0, base);
@@ -426,7 +435,7 @@ fn salvage(body: &[u8], base: Seq, count: u32) -> Batch {
     Batch::read(out.into(), base, count)
 }
 
-/// The next record at or after `at` whose sequence is from `next` up to `end`, exclusive.
+/// Finds the next intact record at or after `at` whose sequence is in `next..end`.
 fn find_record(body: &[u8], mut at: usize, next: Seq, end: Seq) -> Option<(usize, RecordView<'_>)> {
     while at < body.len() {
         if let Some(view) = RecordView::check(&body[at..])
@@ -444,7 +453,7 @@ fn find_record(body: &[u8], mut at: usize, next: Seq, end: Seq) -> Option<(usize
 mod tests {
     use super::*;
 
-    /// Counts valid entries, given as (file, first frame of the file, frame).
+    /// Counts the valid frames among `entries`, each given as (file, first LSN of the file, LSN).
     fn counted(entries: &[(u64, u64, u64)], synced: u64) -> usize {
         let found = entries.iter().map(|(file, file_first, lsn)| Found {
             frame: Frame {
@@ -481,11 +490,11 @@ mod tests {
     #[test]
     fn freed_files_leave_no_gap() {
         assert_eq!(counted(&[(1, 1, 1), (3, 24, 24), (3, 24, 25)], 23), 3);
-        // The last of a file that was freed may be newer than the mark of what follows.
+        // The last frame of a freed file may be above the durable LSN that later frames record.
         assert_eq!(counted(&[(1, 1, 1), (3, 31, 31)], 28), 2);
         // So may all of its frames.
         assert_eq!(counted(&[(1, 1, 1), (3, 3, 3)], 1), 2);
-        // Data missing below the mark was on disk: that is damage, not a write that was cut short.
+        // A frame missing below the durable LSN was on disk: that is damage, not a torn write.
         assert_eq!(counted(&[(1, 1, 1), (1, 1, 3), (1, 1, 4)], 3), 3);
     }
 }

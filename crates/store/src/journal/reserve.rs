@@ -1,5 +1,5 @@
-//! Reserves space for a full disk. It is released then, so that deletions can be logged and files removed. Messages are
-//! accepted again only once it is back.
+//! The reserve: a file that holds back disk space. It is released when the disk is full, so that deletions can still be
+//! logged and files removed. Messages are accepted again only once it has been reallocated.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::disk::Disk;
 
-/// Extra free space, as a part of the reserve, needed before it is taken back: the released space is for segments and
-/// checkpoints, which free more.
+/// Reallocating the reserve needs its size divided by this in extra free space. The released space is meant for
+/// segments and checkpoints, which free more.
 const HEADROOM_SHARE: u64 = 4;
-/// Delay between attempts to get the space back.
+/// Interval between attempts to reallocate the reserve.
 const RETRY: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -43,12 +43,12 @@ impl Reserve {
         let _left = self.disk.remove(&self.path);
     }
 
-    /// Whether the space was released and is not back yet.
+    /// Whether the reserve was released and has not been reallocated.
     pub(crate) const fn is_given_up(&self) -> bool {
         !self.held
     }
 
-    /// Whether the space is reserved. Tries to get it back now and then.
+    /// Whether the reserve is allocated. If not, retries at most once per [`RETRY_INTERVAL`].
     pub(crate) fn is_held(&mut self) -> bool {
         if !self.held && self.tried.is_none_or(|at| at.elapsed() >= RETRY) {
             self.tried = Some(Instant::now());

@@ -1,5 +1,5 @@
-//! Keeps room for segments. A message stays in the journal until its segment is written, so that much space must be
-//! free: otherwise nothing could ever be removed from the journal.
+//! Keeps disk space free for segments. A message stays in the journal until its segment is written, so the space for
+//! that copy must be free, or the journal could never be freed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::writer::Writer;
 use crate::disk::Disk;
 
-/// The disk is asked again after this part of its free space was written.
+/// Free space is queried again after one part in this many of it has been written.
 const ASKED_SHARE: u64 = 16;
-/// Part of the reserve that stays free beyond the needs of segments, for indexes and messages in flight.
+/// The reserve's size divided by this stays free beyond the needs of segments, for indexes and messages in flight.
 const MARGIN_SHARE: u64 = 4;
-/// Space is low when less than this multiple of the reserve is free beyond that.
+/// Space is low when less than this multiple of the reserve is free beyond those needs.
 const LOW_RESERVES: u64 = 8;
 
 /// Bytes of a stream's messages that are not in a segment yet. They count towards the total of all streams.
@@ -59,7 +59,7 @@ pub(super) struct Room {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     free: u64,
-    /// Bytes written since the disk was asked.
+    /// Bytes written since free space was last queried.
     written: u64,
 }
 
@@ -78,11 +78,11 @@ impl Room {
         self.written = self.written.saturating_add(bytes);
     }
 
-    /// Free bytes. Asks the disk if `wanted` comes close to the estimate.
+    /// Returns the free bytes. Queries the disk if `wanted` is close to the estimate, or the estimate is old.
     pub(super) fn free(&mut self, wanted: u64) -> u64 {
         let is_near = wanted.saturating_mul(2) > self.free.saturating_sub(self.written);
         if is_near || self.written >= self.free / ASKED_SHARE {
-            // If the disk cannot tell, a write will fail when it is full.
+            // If free space is unknown, rely on writes failing once the disk is full.
             self.free = self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
             self.written = 0;
         }
@@ -91,7 +91,7 @@ impl Room {
 }
 
 impl Writer {
-    /// Whether the reserve is held. Files that checkpoints free are not kept in addition.
+    /// Whether the reserve is allocated. While it is not, freed files are removed instead of kept for recycling.
     pub(super) fn has_reserve(&mut self) -> bool {
         if self.reserve.is_given_up() {
             self.files.drop_spares();
@@ -105,8 +105,8 @@ impl Writer {
         is_held
     }
 
-    /// Whether there is space for `bytes` more and for all messages that are not in segments yet. After a refusal more
-    /// is needed, so that messages are not accepted and refused in turns.
+    /// Whether there is space for `bytes` more and for all messages that are not in segments yet. More is required
+    /// after a refusal, so that the journal does not flap between accepting and refusing.
     pub(super) fn has_room(&mut self, bytes: u64) -> bool {
         let margin = self.settings.reserve_bytes / MARGIN_SHARE;
         let again = u64::from(self.shared.full.load(Ordering::Relaxed)) * margin;
@@ -122,8 +122,8 @@ impl Writer {
         free >= wanted
     }
 
-    /// Ends the state of a full disk if there is plenty of space. A message that is written ends it too, but none may come while
-    /// health checks keep clients away.
+    /// Clears the disk-full state if there is plenty of space. Writing a message clears it too, but none may arrive
+    /// while failing health checks keep clients away.
     pub(super) fn look_for_space(&mut self) {
         self.look_at = None;
         if self.has_reserve() && self.has_room(self.settings.reserve_bytes) {

@@ -1,4 +1,4 @@
-//! A round: entries that are written together, and the completions that wait for them. Writes nothing.
+//! A round of group commit: the entries that are written together, and their completions. Does no I/O.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,32 +12,32 @@ use crate::batch::EntryBody;
 pub(super) struct Round {
     pub(super) frames: Vec<Entry>,
     pub(super) needs_sync: bool,
-    /// Whether a vote is among them, which is always synced.
+    /// Whether the round has a replica's hard state, which is always synced.
     pub(super) has_vote: bool,
-    /// Waiting appends, in order, each with whether its entry is among the frames.
+    /// The appends to complete, in order, each with whether its entry is in `frames`.
     waiting: Vec<Waiting>,
 }
 
 /// Size of a round, which decides how it is written. A round that is not synced at once counts as small.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Size {
-    /// Written through the system's cache.
+    /// Written through the page cache.
     Small,
     /// Written with direct I/O.
     Medium,
-    /// The same, with bodies at the place in a page that they have in memory.
+    /// Written with direct I/O, with large bodies aligned so that they need no copy.
     Large,
 }
 
 pub(super) struct Waiting {
     done: Completion,
-    /// Flag of the group, set when its messages are refused.
+    /// The group's flag to set when its messages are refused.
     refused: Option<Arc<AtomicBool>>,
     is_written: bool,
 }
 
 impl Round {
-    /// Adds an entry. Messages that follow refused ones are refused too, since their sequences do.
+    /// Adds an entry. Messages after refused ones are refused too, since their sequences depend on them.
     pub(super) fn take(&mut self, item: Pending) {
         let is_messages = !is_command(&item.body) && item.part.is_none();
         let is_written = !is_messages || !item.refused.load(Ordering::Acquire);
@@ -58,15 +58,15 @@ impl Round {
         });
     }
 
-    /// Whether entries would be left if the messages were refused.
+    /// Whether a round that hit a full disk is worth retrying with only its commands and replica entries.
     pub(super) fn may_shrink(&self) -> bool {
         let kept = self.frames.iter().filter(|f| f.is_kept()).count();
         let has_members = self.frames.iter().any(|f| f.part.is_some());
         kept > 0 && (kept < self.frames.len() || has_members)
     }
 
-    /// Refuses messages, since commands may still fit and deletions free space. Entries of replicas stay: their log has
-    /// no gaps.
+    /// Drops the messages from the round. Commands may still fit, and deletions free space. Entries of replicas stay,
+    /// since a raft log cannot have gaps.
     pub(super) fn refuse_messages(&mut self) {
         self.frames.retain(Entry::is_kept);
         for waiting in self.waiting.iter_mut().filter(|w| w.refused.is_some()) {
@@ -74,7 +74,7 @@ impl Round {
         }
     }
 
-    /// Removes entries of replicas, which are written when there is space.
+    /// Takes out the entries of replicas, to be written once there is space.
     pub(super) fn hold_members(&mut self) -> Vec<Pending> {
         if self.frames.iter().all(|f| f.part.is_none()) {
             return Vec::new();

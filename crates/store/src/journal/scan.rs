@@ -1,4 +1,4 @@
-//! Finds frames in journal files and corrects single flipped bits. Does not decide which frames are valid.
+//! Scans journal files for frames and corrects single-bit errors. Recovery decides afterwards which frames are valid.
 
 use std::collections::HashMap;
 use std::io;
@@ -16,7 +16,7 @@ use crate::disk::Disk;
 use crate::record;
 use crate::seal::Vault;
 
-/// How a frame was read.
+/// Integrity of a scanned frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum How {
     /// Intact.
@@ -25,30 +25,30 @@ pub(crate) enum How {
     Mended,
     /// One bit was corrected without confirmation.
     Guessed,
-    /// The head is intact, the body is damaged.
+    /// The header is intact, the body is damaged.
     Broken,
 }
 
-/// A frame in a file.
+/// A frame found in a file.
 #[derive(Debug)]
 pub(crate) struct Found {
     pub(crate) frame: Frame,
-    /// Head and body as read; empty once a later frame shows that they are durable.
+    /// Header and body as read; empty once a later frame shows that they are durable.
     pub(crate) bytes: Bytes,
-    /// The decrypted body; empty if that failed, or if `source` is set.
+    /// The decrypted body; empty if decryption failed, or if `reader` is set.
     pub(crate) body: Bytes,
-    /// File to read an intact body from again.
+    /// Reader for loading an intact body later.
     pub(crate) source: Option<Arc<Source>>,
-    /// Bytes of head and body.
+    /// Length of header and body, bytes.
     pub(crate) len: usize,
     pub(crate) file: u64,
-    /// First frame of its file.
+    /// First LSN of the frame's file.
     pub(crate) file_first: u64,
     pub(crate) offset: u64,
     pub(crate) how: How,
 }
 
-/// Damage, unless frame `behind` turns out to be the last durable one.
+/// Suspected damage after frame `after_lsn`. It is a torn write instead if no later frame is known to be durable.
 #[derive(Debug)]
 pub(crate) struct Note {
     pub(crate) file: u64,
@@ -58,13 +58,13 @@ pub(crate) struct Note {
     pub(crate) lossy: bool,
 }
 
-/// State while all files are read.
+/// State of a scan over all files.
 #[derive(Debug, Default)]
 pub(crate) struct Scan<'a> {
     vault: Option<&'a Vault>,
     pub(crate) found: Vec<Found>,
     pub(crate) notes: Vec<Note>,
-    /// Files that were never written under their present name.
+    /// Files that were never written under their current name.
     pub(crate) unused: Vec<u64>,
     /// Files that were in use and have lost their content.
     pub(crate) blank: Vec<u64>,
@@ -72,14 +72,14 @@ pub(crate) struct Scan<'a> {
     pub(crate) sealed: Vec<u64>,
     /// Files with a header, and their sizes.
     pub(crate) sizes: HashMap<u64, u64>,
-    /// First frame of the oldest file.
+    /// First LSN of the oldest file.
     pub(crate) first_lsn: Option<u64>,
-    /// Highest frame that a file follows; the file with that frame may be freed.
+    /// Highest `prev_lsn` in any file header. The file with that frame may have been freed.
     pub(crate) follows: u64,
-    /// The previous file and its last frame.
+    /// Id and last LSN of the previous file.
     before: Option<(u64, u64)>,
     last_lsn: u64,
-    /// Number of found frames that are known to be durable.
+    /// Number of leading frames in `found` that are known to be durable.
     settled: usize,
 }
 
@@ -153,7 +153,7 @@ impl<'a> Scan<'a> {
             self.note(id, text, false);
         }
         let before = self.before.filter(|b| b.0 + 1 == id);
-        // An empty file was begun on a full disk, and commands went to the one before.
+        // An empty file may have been started on a full disk, while commands still went to the previous file.
         if let Some((before, _)) = before.filter(|b| b.1 > header.follows && !places.is_empty()) {
             self.drop_behind(before, header.follows);
         }
@@ -190,15 +190,15 @@ impl<'a> Scan<'a> {
         Ok(())
     }
 
-    /// Drops frames of `file` after `last`: their sync failed, and the next file has them again.
+    /// Drops the frames of `file` after LSN `last`: their sync failed, and they were rewritten to the next file.
     fn drop_behind(&mut self, file: u64, last: u64) {
         self.found.retain(|f| f.file != file || f.frame.lsn <= last);
         self.notes.retain(|n| n.file != file || n.behind < last);
         self.settled = self.settled.min(self.found.len());
     }
 
-    /// Reports lost files. A file without header before one in use, which follows frame `last`, has lost its content,
-    /// since files are prepared in order.
+    /// Reports files that have no header but precede a file in use, whose previous LSN is `last`. Files are used in
+    /// order, so these have lost their content.
     fn note_blank(&mut self, last: u64) {
         for id in std::mem::take(&mut self.unused) {
             let name = files::name(id);
@@ -210,7 +210,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Drops the bytes of frames that later ones show to be durable, and copies the others, so that at most one file is
+    /// Drops the bytes of frames that later frames show to be durable, and copies the rest, so that at most one file is
     /// in memory.
     fn settle(&mut self) {
         let synced = self.found.iter().map(|f| f.frame.synced).max().unwrap_or(0);
@@ -232,7 +232,7 @@ impl<'a> Scan<'a> {
         self.settled = open.map_or(self.found.len(), |n| self.settled + n);
     }
 
-    /// Reports damage that no later frame can explain.
+    /// Reports damage that cannot be a torn write.
     fn note(&mut self, file: u64, text: String, lossy: bool) {
         self.notes.push(Note {
             file,
@@ -304,7 +304,7 @@ fn read_at(codec: &Codec, bytes: &mut [u8], at: usize, expected: u64) -> Option<
     let before = *bytes.first_chunk::<BODY_AT>()?;
     if before.iter().any(|b| *b != 0) && Frame::mend_head(seed, bytes) {
         match Frame::read(seed, bytes) {
-            // A corrected head must also have the expected number.
+            // A corrected header must also have the expected LSN.
             Read::Whole(frame, len) if frame.lsn == expected => {
                 return place(bytes, frame, len, How::Mended);
             }
@@ -321,7 +321,7 @@ fn mend_body(codec: &Codec, bytes: &mut [u8], frame: Frame, len: usize) -> How {
         return How::Broken;
     };
     if codec.sealer.is_some() || frame.kind == Kind::Mark {
-        // Decrypting the body will confirm the correction. Of a mark only the head matters.
+        // Decrypting the body will confirm the correction. For a marker, only the header matters.
         return How::Guessed;
     }
     let how = confirm(
@@ -336,8 +336,8 @@ fn mend_body(codec: &Codec, bytes: &mut [u8], frame: Frame, len: usize) -> How {
     how
 }
 
-/// Confirms a correction of byte `at` in `body`. Each record and each command has its own CRC-32, which is independent
-/// if the whole frame has a CRC-32C, and else suffices for short ones only.
+/// Confirms a correction of byte `at` in `body` with the CRC-32 of each record, or of the command. That check is
+/// independent if the frame has a CRC-32C. Otherwise it is trusted only for short records and commands.
 fn confirm(seed: &Seed, body: &[u8], frame: Frame, at: usize) -> How {
     let is_confirmed = seed.polynomial() == Polynomial::Castagnoli;
     if frame.kind != Kind::Messages {
@@ -362,7 +362,7 @@ fn confirm(seed: &Seed, body: &[u8], frame: Frame, at: usize) -> How {
     }
 }
 
-/// Next offset from `at` on where the head of a frame of this file is intact.
+/// Returns the next offset from `at` on that has an intact frame header of this file.
 pub(super) fn next_frame(seed: &Seed, content: &[u8], mut at: usize) -> Option<usize> {
     while at + BODY_AT <= content.len() {
         // The rest of a file that was never full is zeros.

@@ -1,4 +1,4 @@
-//! Reads single entries of a journal file again, with its checksum seed and key.
+//! Reads single frames back from a journal file, using the file's checksum seed and key.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use super::scan::How;
 use crate::disk::{DiskFile, read_exact};
 use crate::seal::Sealer;
 
-/// Checksums and key of a file.
+/// Checksum seed and key of a file.
 #[derive(Debug)]
 pub(super) struct Codec {
     pub(super) seed: Seed,
     pub(super) sealer: Option<Sealer>,
 }
 
-/// An open journal file for reading entries again.
+/// An open journal file from which frames are read back.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(super) file: Arc<dyn DiskFile>,
@@ -24,12 +24,13 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Reads and decrypts the body of frame `lsn`, of `len` bytes at `at`; `None` unless it is intact.
+    /// Reads and decrypts the body of frame `lsn`, which has `len` bytes at offset `at`. Returns `None` unless it is
+    /// intact.
     pub(crate) fn body(&self, lsn: u64, at: u64, len: usize) -> Option<Bytes> {
         self.frame(lsn, at, len).map(|(_, body)| body)
     }
 
-    /// Reads the frame with its head.
+    /// Like [`Self::body`], but also returns the header.
     pub(crate) fn frame(&self, lsn: u64, at: u64, len: usize) -> Option<(Frame, Bytes)> {
         let bytes = read_exact(self.file.as_ref(), at, len as u64)?;
         let frame = match Frame::read(&self.codec.seed, &bytes) {
@@ -44,7 +45,7 @@ impl Source {
     }
 }
 
-/// Decrypts the body of a frame, if it has one. Text that decrypts is intact, whatever a checksum says.
+/// Decrypts the body of a frame, if it is encrypted. Successful authentication confirms a corrected bit.
 pub(super) fn open_body(codec: &Codec, frame: Frame, bytes: &[u8], how: How) -> (Option<Bytes>, How) {
     let body = bytes.get(BODY_AT..).unwrap_or_default();
     let empty = frame.kind == Kind::Mark || frame.is_erased;

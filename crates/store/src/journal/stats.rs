@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Figures about the journal since it was opened.
+/// Statistics of the journal since it was opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalStats {
     /// Rounds written.
@@ -17,7 +17,7 @@ pub struct JournalStats {
     pub files: u64,
     /// Total duration of syncs.
     pub sync_time: Duration,
-    /// Number of syncs by duration: up to each of [`Self::SYNC_BOUNDS`], and longer than all.
+    /// Histogram of sync durations: one bucket for each of [`Self::SYNC_BOUNDS`], and one for longer syncs.
     pub sync_counts: [u64; Self::SYNC_BOUNDS.len() + 1],
 }
 

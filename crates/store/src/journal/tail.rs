@@ -1,5 +1,5 @@
-//! Appends frames to a file: small rounds normally, large ones with direct I/O, which needs whole pages. So the page
-//! with the end of the last frame is kept in memory. Knows nothing of frames.
+//! Appends bytes to a journal file: small rounds through the page cache, large ones with direct I/O. Direct I/O needs
+//! full pages, so the last partial page is kept in memory. Knows nothing of the frame format.
 
 use std::io::{self, IoSlice};
 use std::iter::once;
@@ -10,23 +10,23 @@ use crate::disk::{DIRECT_BYTES, DiskFile};
 /// Bytes of one direct write: a round of 256 messages of 4 KiB.
 const PIECE_BYTES: usize = 1024 * 1024 + 128 * 1024;
 
-/// Bytes of one direct write to files of `file_bytes`.
+/// Returns the size of one direct write for files of `file_bytes`.
 pub(super) fn piece_bytes(file_bytes: u64) -> usize {
     let whole = usize::try_from(file_bytes).unwrap_or(PIECE_BYTES);
     whole.clamp(1, PIECE_BYTES).next_multiple_of(DIRECT_BYTES)
 }
 
-/// The page with the end of a file's last frame.
+/// The page in which a file's last frame ends.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
-    /// Content up to the end of that frame; `None` after somebody else wrote there.
+    /// The page's content up to the end of that frame; `None` after other code wrote to the file.
     begun: Option<Vec<u8>>,
-    /// Whether the system does not cache the page, and would have to read it before a partial write.
+    /// Whether the page is not in the page cache, so that a partial write would have to read it first.
     is_cold: bool,
 }
 
 impl Tail {
-    /// Tail of a file without frames, whose last page begins with `begun`.
+    /// Creates the tail page of a file without frames, whose last page starts with `prefix`.
     pub(super) fn behind(begun: &[u8]) -> Self {
         Self {
             begun: Some(begun.to_vec()),
@@ -39,11 +39,11 @@ impl Tail {
         self.is_cold
     }
 
-    /// Writes `frames`, of `total` bytes, and padding at `at`. `large` ones use direct I/O if the content of the first
-    /// page is known.
+    /// Writes `frames` at offset `at`: `total` bytes, followed by padding. A `large` write uses direct I/O if the start
+    /// of its first page is known.
     ///
     /// # Errors
-    /// As the operating system says; some bytes may be written.
+    /// On an I/O error; some bytes may have been written.
     pub(super) fn write(
         &mut self,
         pieces: &mut Pieces,
@@ -73,7 +73,8 @@ impl Tail {
     }
 }
 
-/// Content of the last page up to `end`, where `frames` end; `begun` is that of the page in which they begin.
+/// Returns the content of the last page up to `end`, where `frames` end. `prefix` is the content before them in their
+/// first page.
 fn page_before(begun: Option<Vec<u8>>, end: u64, frames: &[&[u8]], total: u64) -> Option<Vec<u8>> {
     let wanted = usize::try_from(end % DIRECT_BYTES as u64).ok()?;
     let mut skip = match total.checked_sub(wanted as u64) {
@@ -110,7 +111,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
-        /// Whatever the order of large and small rounds, and of others who write, each is where it belongs, up to its padding.
+        /// Every round lands at its offset, for any mix of large rounds, small rounds and outside writes.
         #[test]
         fn rounds_of_all_sizes_lie_one_behind_the_other(
             rounds in prop::collection::vec((

@@ -1,5 +1,5 @@
-//! An entry that recovery found and that is still to be applied. It is read from the file when its turn comes, so that
-//! a large journal needs little memory.
+//! Recovered entries that wait to be replayed. Each is read from its file only when it is replayed, so that a large
+//! journal needs little memory.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::ids::{LogIndex, Seq};
 use crate::log::Leftovers;
 use crate::member::{EntryLocation, Stored};
 
-/// Attempts to read an entry that was intact before, since devices fail now and then.
+/// Attempts to read an entry that was intact before, since devices have intermittent errors.
 const READS: usize = 3;
 
-/// An entry and its location.
+/// A recovered entry and the location of its body.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) index: LogIndex,
@@ -39,7 +39,7 @@ enum Content {
         at: u64,
         len: usize,
     },
-    /// Messages that the journal lacks and segments have.
+    /// Messages that are missing from the journal but were found in segments.
     Elsewhere {
         leftovers: Arc<Leftovers>,
         seqs: Range<Seq>,
@@ -51,12 +51,12 @@ enum Content {
 pub(crate) struct Unreadable;
 
 impl Waiting {
-    /// An entry in memory.
+    /// Creates an entry whose body is in memory.
     pub(crate) fn held(frame: &Frame, body: EntryBody) -> Self {
         Self::new(frame, Content::Held(Box::new(*frame), body))
     }
 
-    /// An entry that is read from `source` later; `None` if `found` is no entry.
+    /// Creates an entry that is loaded through `reader` later; `None` for a marker or an erased frame.
     pub(crate) fn written(found: &Found, source: Arc<Source>) -> Option<Self> {
         let content = Content::Written {
             source,
@@ -79,7 +79,7 @@ impl Waiting {
         }
     }
 
-    /// Messages of `leftovers`, in place of a lost entry.
+    /// Creates a substitute for a lost entry, with the messages `seqs` from `orphans`.
     pub(crate) const fn elsewhere(index: LogIndex, leftovers: Arc<Leftovers>, seqs: Range<Seq>) -> Self {
         Self {
             index,
@@ -97,7 +97,7 @@ impl Waiting {
         }
     }
 
-    /// Its frame, unless its messages come from segments.
+    /// Returns the entry's frame, unless its messages come from segments.
     pub(crate) const fn frame(&self) -> Option<&Frame> {
         match &self.content {
             Content::Held(frame, _) | Content::Written { frame, .. } => Some(frame),
@@ -126,7 +126,7 @@ impl Waiting {
         }
     }
 
-    /// Reads the body of an entry without messages, which stays stored.
+    /// Reads the body of an entry without messages, and keeps the entry.
     pub(crate) fn command(&self) -> Option<Bytes> {
         match &self.content {
             Content::Held(_, EntryBody::Command(bytes)) => Some(bytes.clone()),
@@ -140,7 +140,7 @@ impl Waiting {
         }
     }
 
-    /// The entry.
+    /// Reads the entry.
     pub(crate) fn read(self) -> Result<Committed, Unreadable> {
         let body = match self.content {
             Content::Held(_, body) => Some(body),
@@ -163,16 +163,18 @@ impl Waiting {
 /// Messages that are missing between the entries of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Gap {
-    /// Entry before which they belong,
+    /// Position of the entry that the gap precedes.
     pub(crate) at: usize,
-    /// and index of the entry that they follow.
+    /// Log index of the entry that the gap follows.
     pub(crate) behind: LogIndex,
     pub(crate) seqs: Range<Seq>,
 }
 
-/// Finds missing messages between entries after `applied`, when the next message is `next`. A refused entry leaves a
-/// gap in indexes but not in sequences; one that skips sequences the reverse. After the last message only indexes
-/// count, so the range is open. With `is_open`, messages may be missing at the front whatever the first index is.
+/// Finds missing messages between the entries after `applied`, given that the next expected sequence is `next`.
+///
+/// A loss leaves a gap in both indexes and sequences. A refused entry leaves one only in indexes, and an entry that
+/// skips sequences only in sequences. After the last message only indexes can be compared, so such a gap has an open
+/// end. With `is_open`, messages may be missing at the front whatever the first index is.
 pub(crate) fn gaps(entries: &[Waiting], applied: LogIndex, mut next: Seq, is_open: bool) -> Vec<Gap> {
     let mut open = (is_open && !entries.is_empty()).then_some((0, applied));
     let (mut found, mut last) = (Vec::new(), applied);
@@ -204,7 +206,7 @@ pub(crate) fn gaps(entries: &[Waiting], applied: LogIndex, mut next: Seq, is_ope
 mod tests {
     use super::*;
 
-    /// An entry of so many messages from a sequence on; none is a command.
+    /// An entry with `count` messages from sequence `first` on, or a command if `count` is 0.
     fn entry(index: u64, first: u64, count: u32) -> Waiting {
         let kind = if count > 0 { Kind::Messages } else { Kind::Command };
         let frame = Frame {

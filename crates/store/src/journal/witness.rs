@@ -1,7 +1,7 @@
-//! The file `WITNESS` records how far the journal was durable. It lies outside the journal's folder, since a journal that
-//! was put back to an earlier state looks whole by itself.
+//! The file `WITNESS`, which records how far the journal was durable. It is outside the journal's folder, because a
+//! journal that was rolled back to an earlier state looks consistent by itself.
 //!
-//! The writer never syncs the file: an outdated or missing claim only proves less.
+//! The file is never synced: an outdated or missing claim only detects less.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -17,16 +17,16 @@ pub(super) const NAME: &str = "WITNESS";
 const MAGIC: [u8; 8] = *b"NJWITN01";
 /// Delay between a change of the claim and its write.
 const DELAY: Duration = Duration::from_secs(1);
-/// The same in steps of a simulation, which must not depend on the clock.
+/// The write delay in steps, for simulations, which must not depend on the clock.
 const DELAY_STEPS: u32 = 16;
 
 /// Content of the file. The default claims nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Claim {
-    /// Number of the write of `NEWEST` that named the file in use. A later write voids the claim: the journal may have
-    /// freed that file, and then uses frame numbers again.
+    /// Write counter of `NEWEST` when it named the current file. A later write voids the claim: the journal may have
+    /// freed that file, and then reuses LSNs.
     pub(super) count: u64,
-    /// Last durable frame.
+    /// Last durable LSN.
     pub(super) frame: u64,
 }
 
@@ -47,10 +47,10 @@ impl Claim {
     }
 }
 
-/// Reads the file. A missing or damaged one claims nothing: a power cut can leave either.
+/// Reads `WITNESS`. A missing or damaged file claims nothing, since a power cut can leave either.
 ///
 /// # Errors
-/// As the disk says.
+/// On an I/O error.
 pub(super) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Claim> {
     match read_file(disk, path) {
         Ok(file) => Ok(Claim::decode(&file).unwrap_or_default()),
@@ -59,18 +59,18 @@ pub(super) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Claim> {
     }
 }
 
-/// Writes the file.
+/// Writer of `WITNESS`.
 #[derive(Debug)]
 pub(super) struct Witness {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
-    /// Last valid frame that a sync of this start covered; 0 before the first.
+    /// Last valid LSN that was synced since this start; 0 before the first sync.
     pub(super) durable: u64,
     written: Claim,
     /// Time of the next write, while the file is outdated.
     pub(super) due: Option<Instant>,
-    /// Steps of a simulation since the file is outdated.
+    /// Simulation steps since the file became outdated.
     steps: u32,
 }
 
@@ -87,7 +87,7 @@ impl Witness {
         }
     }
 
-    /// Starts the delay, and returns whether it is over.
+    /// Starts the write delay if it is not running, and returns whether it has elapsed.
     fn is_due(&mut self, is_stepped: bool) -> bool {
         if is_stepped {
             self.steps += 1;
@@ -110,9 +110,9 @@ impl Witness {
 }
 
 impl Writer {
-    /// Writes an outdated witness once its delay is over, or at once if the journal `stops`.
+    /// Rewrites an outdated `WITNESS` after the write delay, or at once if the journal `is_stopping`.
     pub(super) fn update_witness(&mut self, stops: bool) {
-        // Without a file in use, the journal may already have freed the last durable frame.
+        // Without a current file, the journal may already have freed the last durable frame.
         let current = self.current.as_ref();
         let count = current.and_then(|current| self.files.count_if_named(current.id));
         let frame = self.witness.durable;
@@ -122,7 +122,7 @@ impl Writer {
             return;
         };
         if stops || self.witness.is_due(self.settings.is_stepped) {
-            // After a failure the file proves less until the journal grows again.
+            // After a failure the file stays outdated until the journal grows again.
             let _outdated = self.witness.write(claim);
         }
     }

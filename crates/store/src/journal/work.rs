@@ -1,4 +1,4 @@
-//! Main loop of the journal's thread. Simulations have no thread and run it step by step.
+//! Main loop of the journal thread. Simulations have no thread and run it step by step.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,16 +12,16 @@ use crate::ids::{GroupId, LogIndex};
 
 /// Longest time a relaxed entry stays unsynced.
 const RELAXED_AGE: Duration = Duration::from_secs(1);
-/// Delay before entries that a full disk holds up are tried again.
+/// Delay before retrying replica entries that were deferred on a full disk.
 const HELD_WAIT: Duration = Duration::from_millis(100);
-/// Time for which a mark waits behind a direct write. The next round would have to write the mark's page out first, and its
-/// frames say the same.
+/// Delay of a marker after a direct write. The next round would have to flush the marker's page first, and its frames
+/// record the durable LSN anyway.
 const MARK_WAIT: Duration = Duration::from_millis(2);
 
-/// Interval at which an idle journal looks whether a full disk has space again.
+/// Interval at which an idle journal polls a full disk for free space.
 const FULL_WAIT: Duration = Duration::from_secs(1);
 
-/// Reason why a wait ended.
+/// Work taken from the queue.
 pub(super) struct Work {
     pending: Vec<Pending>,
     released: Vec<(GroupId, Option<LogIndex>)>,
@@ -59,13 +59,13 @@ impl Writer {
         }
     }
 
-    /// Runs waiting work without blocking.
+    /// Processes queued work without waiting for more.
     pub(super) fn step(&mut self) {
         let work = Work::take(&mut self.shared.queue.lock());
         let _goes_on = self.work(work);
     }
 
-    /// Runs one piece of work; returns `false` after the last.
+    /// Processes one batch of work. Returns `false` once the journal has stopped.
     fn work(&mut self, work: Work) -> bool {
         if work.is_full {
             let _refused_until_there_is_space = self.failed(&std::io::ErrorKind::StorageFull.into());
@@ -93,7 +93,7 @@ impl Writer {
     /// Writes `pending` in as many rounds as it takes.
     pub(super) fn write_entries(&mut self, mut pending: Vec<Pending>) {
         if !self.held.is_empty() {
-            // Entries of replicas stay in order: held ones go first.
+            // Deferred entries go first, to keep replicas' entries in order.
             pending.splice(0..0, std::mem::take(&mut self.held));
         }
         while !pending.is_empty() {
@@ -105,12 +105,12 @@ impl Writer {
         }
     }
 
-    /// Whether the last write used direct I/O, so that a mark should wait.
+    /// Whether the last write used direct I/O, so that a marker should be delayed.
     fn is_cold(&self) -> bool {
         self.current.as_ref().is_some_and(|c| c.tail.is_cold())
     }
 
-    /// Records which frames are durable, if that takes only a copy into the system's cache.
+    /// Writes a marker with the durable LSN, if that costs only a copy into the page cache.
     pub(super) fn mark_if_cached(&mut self) {
         if self.marked < self.synced && !self.is_cold() {
             self.mark();
@@ -125,7 +125,7 @@ impl Writer {
         }
     }
 
-    /// Waits for work. When idle, first records which frames are durable.
+    /// Waits for work. When idle, first writes a marker with the durable LSN.
     fn wait(&mut self, has_waited: bool) -> Work {
         let mut may_linger = !has_waited && self.is_cold();
         let mut queue = self.shared.queue.lock();
@@ -185,7 +185,7 @@ impl Writer {
 
     fn release_files(&mut self) {
         self.carry_heads();
-        // If this fails, the next piece of work repeats it.
+        // If this fails, the next batch of work retries.
         self.heads.lets_go = self.files.release(&self.released, &self.heads).is_err();
         self.ask_pinning();
     }

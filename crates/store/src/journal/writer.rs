@@ -1,6 +1,5 @@
-//! The journal's writer: writes all waiting entries, syncs once and completes them, while the next round gathers. A
-//! failed sync ends all writing. A full disk refuses messages until there is space, while commands continue in the
-//! reserved space.
+//! The journal's writer: commits each round with one write and one sync, rolls over to new files, and handles I/O
+//! errors and a full disk. The parent module describes the protocol.
 
 use std::collections::HashMap;
 use std::io::{self, IoSlice};
@@ -29,33 +28,32 @@ use crate::ids::{GroupId, LogIndex};
 use crate::seal::Sealer;
 use crate::seeded;
 
-/// Entries of one write.
+/// Maximum number of entries per round.
 const ROUND_FRAMES_MAX: usize = 4096;
-/// Bytes of one write, unless a single entry is larger.
+/// Maximum bytes per round, unless a single entry is larger.
 const ROUND_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Least bytes of a synced round that uses direct I/O. At 45 KiB that takes two thirds of the time and half of the processor
-/// time; a page or two gain nothing.
+/// Minimum size of a synced round for direct I/O. At 45 KiB that takes two thirds of the time and half of the CPU time;
+/// a page or two gain nothing.
 const MEDIUM_BYTES_MIN: u64 = 16 * 1024;
-/// Least part of a file at which a synced round is large: its bodies are written from where they are.
+/// A synced round of at least the file size divided by this is large: its bodies are written without a copy.
 const LARGE_SHARE: u64 = 128;
-/// Space is reserved ahead in steps of this size, bytes.
+/// File space is allocated ahead in steps of this size, bytes.
 const RESERVE_BYTES: u64 = 4 * 1024 * 1024;
-/// The same while space is low, bytes.
+/// The step while space is low, bytes.
 const LOW_RESERVE_BYTES: u64 = 512 * 1024;
-/// Used part of a file at which the next is prepared.
+/// The next file is preallocated once one part in this many of the current file is used.
 const AHEAD_SHARE: u64 = 4;
-/// Most unsynced bytes, which are also kept in memory.
+/// Maximum of unsynced bytes, which are also kept in memory.
 const UNSYNCED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Part of the reserved space that only commands may use: commands that free space must be possible on a full disk.
+/// Allocated bytes of a file that only commands may use, so that deletions can be logged on a full disk.
 const COMMAND_BYTES: u64 = 512 * 1024;
 
-/// An entry of a group.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
     pub(super) group: GroupId,
     pub(super) index: LogIndex,
     pub(super) body: EntryBody,
-    /// Fields of a replica's log.
+    /// Extra fields if the entry belongs to a replica's log.
     pub(super) part: Option<Arc<Part>>,
 }
 
@@ -68,12 +66,12 @@ pub(super) struct Current {
     /// Bytes written by large rounds.
     large: u64,
     reserved: u64,
-    /// Reads entries of replicas back; `None` if the file has none.
+    /// Reads back entries of replicas; `None` if the file cannot have any.
     pub(super) source: Option<Arc<Source>>,
-    /// Bytes after `at` that may have refused frames, after a write failed part way.
+    /// Bytes after `at` that may contain refused frames from a partly failed write.
     soiled: u64,
     pub(super) contents: Contents,
-    /// End of the file; other writers to the file must reset it.
+    /// The last partial page. Any other write to the file must reset it.
     pub(super) tail: Tail,
 }
 
@@ -91,8 +89,8 @@ impl Current {
         self.tail.write(pieces, file, self.at, &frames, total, direct)
     }
 
-    /// Zeros after `total` bytes of frames, up to the end of the page or file; the next frames overwrite them. The
-    /// system would have to read the rest of a partial page that it does not cache.
+    /// Returns zeros to pad `total` bytes of frames to the end of the page or file; the next frames overwrite them. The
+    /// kernel would have to read a partial page that is not cached.
     fn padding(&self, total: u64) -> &'static [u8] {
         let end = self.at + total;
         let rest = usize::try_from(self.reserved.saturating_sub(end)).unwrap_or(usize::MAX);
@@ -111,22 +109,22 @@ pub(super) struct Writer {
     pieces: Pieces,
     pub(super) current: Option<Current>,
     pub(super) next_lsn: u64,
-    /// Last valid frame written.
+    /// LSN of the last valid frame written.
     pub(super) last_lsn: u64,
     next_file: u64,
-    /// Last durable frame.
+    /// Last durable LSN.
     pub(super) synced: u64,
     /// Acknowledged entries that may not be durable yet.
     pub(super) unsynced: Vec<Entry>,
     unsynced_bytes: usize,
-    /// Whether `unsynced` is in no valid file, and must be written again first.
+    /// Whether `unsynced` is in no valid file, and must be rewritten first.
     pub(super) is_behind: bool,
-    /// Error of the last write, if its cause passes.
+    /// Error of the last write, if it is transient.
     hitch: Option<io::Error>,
-    /// Last frame that is recorded as durable.
+    /// Last LSN that a marker records as durable.
     pub(super) marked: u64,
     pub(super) dirty_since: Option<Instant>,
-    /// Time of the next look for space, while the disk is full.
+    /// Time of the next poll for free space, while the disk is full.
     pub(super) look_at: Option<Instant>,
     pub(super) released: HashMap<GroupId, LogIndex>,
     pub(super) heads: Heads,
@@ -211,7 +209,7 @@ impl Writer {
         round.tell(&outcome);
     }
 
-    /// Writes `frames` and, if `is_forced`, syncs them. Retries failures whose cause passes.
+    /// Writes `frames`, and syncs them if `must_sync`. Retries after transient errors.
     pub(super) fn put_round(&mut self, frames: &[Entry], is_forced: bool) -> Result<(), AppendError> {
         let mut patience = Patience::default();
         loop {
@@ -250,7 +248,7 @@ impl Writer {
         if !may_write {
             return Err(self.refuse());
         }
-        // Before another file begins, since the numbers of refused frames are reused.
+        // Do this before starting another file, since the LSNs of refused frames are reused.
         self.clean()?;
         let size = match total as u64 {
             _ if !is_forced => Size::Small,
@@ -298,7 +296,7 @@ impl Writer {
         }
         current.at += layout.total;
         current.large += if large { layout.total } else { 0 };
-        // While space is low no file is prepared, since segments need the space more.
+        // While space is low no file is preallocated, since segments need the space more.
         if current.at > self.settings.file_bytes / AHEAD_SHARE && !self.shared.low.load(Ordering::Relaxed) {
             let mostly = current.large > current.at / 2;
             self.files
@@ -333,7 +331,7 @@ impl Writer {
         }
         let has_entries = self.current.as_ref().is_some_and(|c| c.at > FRAMES_AT);
         if has_entries && self.files.full_count() == 0 {
-            // On a small disk the current file uses much of the space. Checkpoints can free it once another one begins.
+            // On a small disk the current file takes much of the space. Roll over, so that checkpoints can free it.
             if let Err(refused) = self.roll() {
                 return refused;
             }
@@ -342,23 +340,23 @@ impl Writer {
         AppendError::Full
     }
 
-    /// Whether `entries` with bodies of `bytes` need neither another file nor more space in this one.
+    /// Whether `entries` with bodies of `bytes` fit in the space already allocated in the current file.
     pub(super) fn has_space_for(&self, entries: usize, bytes: usize) -> bool {
         let most = bytes + entries * stride(BODY_AT + self.files.seal_bytes() + 1);
         let has_space = |c: &Current| c.at + most as u64 + self.command_bytes() <= c.reserved;
         self.current.as_ref().is_some_and(has_space)
     }
 
-    /// Bytes of a file that messages leave to commands.
+    /// Bytes of a file that only commands may use.
     fn command_bytes(&self) -> u64 {
         COMMAND_BYTES.min(self.settings.file_bytes / 8)
     }
 
-    /// Makes room for `bytes` more: begins another file when this one is full, and reserves space ahead. On a full disk
+    /// Makes room for `bytes` more: rolls over when the file is full, and allocates space ahead. On a full disk
     /// commands stay in the current file.
     fn ensure_file(&mut self, bytes: u64, commands: bool) -> Result<(), AppendError> {
         let spare = if commands { 0 } else { self.command_bytes() };
-        // A file never grows beyond its first size: syncs would wait for its new length and for zeros.
+        // A file never grows beyond its configured size: syncs would wait for its new length and for zeros.
         let is_marked = |c: &Current| c.source.is_some() || !self.needs_mark;
         let has_room = |c: &Current| c.at <= FRAMES_AT || c.at + bytes + spare <= self.settings.file_bytes;
         let fits = |c: &Current| is_marked(c) && has_room(c);
@@ -399,26 +397,26 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends the current file and begins another.
+    /// Syncs the current file and starts a new one.
     fn roll(&mut self) -> Result<(), AppendError> {
         // The old file must be durable before anything in the new one is.
         if let Some(current) = &self.current
             && let Err(error) = current.file.sync_data()
         {
-            // This begins another file too.
+            // This also starts a new file.
             return self.doubt(&[], error);
         }
         match self.begin_file() {
             Ok(()) => Ok(()),
-            // The header can be written again, and the name synced again.
+            // After a transient error, the header can be written and the name synced again.
             Err(CreateError::Sync(error)) if !passes(&error) => Err(self.poison(&error)),
             Err(CreateError::Write(error) | CreateError::Sync(error)) => Err(self.failed(&error)),
         }
     }
 
-    /// Begins another file, after the current one was synced or its unsynced entries are to be written again.
+    /// Starts a new file. The current one must be synced, or its unsynced entries be about to be rewritten.
     pub(super) fn begin_file(&mut self) -> Result<(), CreateError> {
-        // If this fails, the next release repeats it.
+        // If this fails, the next release retries.
         let _left = self.files.release(&self.released, &self.heads);
         let has_members = self.needs_mark || !self.heads.is_empty();
         let current = self.current.as_ref().map(|current| current.id);
@@ -450,7 +448,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Overwrites frames that a failed write may have left: they were refused and must never be read.
+    /// Zeroes frames that a failed write may have left: they were refused and must never be recovered.
     fn clean(&mut self) -> Result<(), AppendError> {
         let Some(current) = self.current.as_mut().filter(|c| c.soiled > 0) else {
             return Ok(());
@@ -468,13 +466,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Ends all writing: after a failed sync the content of the disk is unknown.
+    /// Stops all writing, because the content of the disk is unknown after a failed sync.
     pub(super) fn poison(&self, error: &io::Error) -> AppendError {
         AppendError::Poisoned(self.shared.set_poison(&error.to_string()))
     }
 
-    /// Handles a failed sync of the current file. If the cause passes, its unsynced entries and `entries` go to another
-    /// file; else all writing ends.
+    /// Handles a failed sync of the current file. After a transient error, rewrites its unsynced entries and `entries`
+    /// to a new file. Otherwise poisons the journal.
     pub(super) fn doubt(&mut self, entries: &[Entry], error: io::Error) -> Result<(), AppendError> {
         if passes(&error) {
             self.write_again(entries)
@@ -501,10 +499,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Notes that everything written is durable.
+    /// Records that everything written is durable.
     pub(super) fn note_synced(&mut self) {
         self.synced = self.next_lsn - 1;
-        // Not `synced`, which may be a frame that recovery has cut.
+        // Not `synced`, which may be a frame that recovery discarded.
         self.witness.durable = self.last_lsn;
         self.shared.synced.store(self.synced, Ordering::Release);
         self.dirty_since = None;
@@ -523,11 +521,11 @@ impl Writer {
                 let _poisoned = self.sync(&[]);
             }
         }
-        // Also without a sync, since a whole round may have been refused.
+        // Reset even without a sync, since a whole round may have been refused.
         self.dirty_since = self.is_behind.then(Instant::now);
     }
 
-    /// Writes a frame that records which frames are durable, without a sync.
+    /// Writes a marker frame that records the durable LSN, without a sync.
     pub(super) fn mark(&mut self) {
         self.marked = self.synced;
         let bytes = BODY_AT as u64;
@@ -549,14 +547,14 @@ impl Writer {
         }
     }
 
-    /// Handles a failed write. A full disk refuses messages until there is space; other causes that pass are waited
-    /// out. Anything else ends all writing, like a failed sync.
+    /// Handles a failed write. On a full disk, refuses messages until there is space. Other transient errors are
+    /// retried, and anything else poisons the journal.
     pub(super) fn failed(&mut self, error: &io::Error) -> AppendError {
         if is_full(error) {
             self.shared.full.store(true, Ordering::Relaxed);
             self.shared.out_of_space.store(true, Ordering::Relaxed);
             self.reserve.give_up();
-            // The current file may be too short, and the next one would keep that space from it.
+            // The current file may need to grow, and the preallocated one would hold the space for that.
             self.files.drop_next();
             self.files.drop_spares();
             // Checkpoints free files.
@@ -577,7 +575,7 @@ fn fail(pending: Vec<Pending>, why: &AppendError) {
     }
 }
 
-/// Leaves entries for one write in `pending`; returns the rest.
+/// Leaves the entries of one round in `pending`, and returns the rest.
 pub(super) fn split_round(pending: &mut Vec<Pending>) -> Vec<Pending> {
     let mut bytes = 0;
     let fits = pending

@@ -9,9 +9,9 @@ use crate::ids::Seq;
 use crate::record::{RecordView, flags};
 use crate::traits::{Limits, Purge, Removed};
 
-/// Messages of one subject that a search collects at most.
+/// Maximum number of one subject's messages that a search collects.
 const HISTORY_MAX: u64 = 64;
-/// Lost messages that are recorded one by one.
+/// Maximum number of lost messages that are recorded individually for one gap.
 const LOST_MAX: usize = 1 << 20;
 
 impl StreamLog {
@@ -93,7 +93,7 @@ impl StreamLog {
         }
     }
 
-    /// A sequence without message.
+    /// Appends a sequence without a message.
     fn push_hole(&mut self) {
         self.tail.push_back(None);
         if self.state.msgs == 0 {
@@ -101,7 +101,8 @@ impl StreamLog {
         }
     }
 
-    /// Removes the `excess` oldest messages of `subject`; `last` was its last before the newest.
+    /// Removes the `excess` oldest messages of `subject`. `last` is the subject's last sequence before the newest
+    /// message.
     fn trim_subject(&mut self, subject: &[u8], last: Seq, excess: u64, removed: &mut dyn Removed) {
         for _ in 0..excess {
             let oldest = if self.limits.max_per_subject == Some(1) && excess == 1 {
@@ -114,7 +115,7 @@ impl StreamLog {
         }
     }
 
-    /// Returns `last` if it is a live message of `subject`, else searches for the first live one.
+    /// Returns `last` if it is a live message of `subject`; otherwise scans for the subject's oldest message.
     fn exact(&self, subject: &[u8], last: Seq) -> Option<Seq> {
         let is_it = self.read(last).is_ok_and(|m| m.subject() == subject);
         if is_it {
@@ -136,7 +137,8 @@ impl StreamLog {
         self.find_next(&filter, self.state.first_seq).map(|m| m.seq())
     }
 
-    /// Searches the messages of `subject` and records them in the index, all if they are few. Returns the oldest.
+    /// Scans for the messages of `subject` and records them in the index: all of them if there are few, else only the
+    /// oldest. Returns the oldest.
     fn find_history(&mut self, subject: &[u8]) -> Option<Seq> {
         let state = self.subject(subject)?;
         let filter = natterjack_subject::FilterSet::new(vec![Filter::parse(subject).ok()?]);
@@ -193,7 +195,7 @@ impl StreamLog {
                 self.drop_oldest(&subject, excess, removed);
             }
         }
-        // Checkpoints have no limits, so only the messages they remove count as a change.
+        // Checkpoints do not store limits, so only the removals make the stream dirty.
         self.enforce(removed);
     }
 
@@ -205,8 +207,8 @@ impl StreamLog {
         }
     }
 
-    /// Keeps the sequences of each subject when `max_msgs_per_subject` often needs its oldest message. Existing
-    /// messages are read at once if there is memory for all of them, else subject by subject.
+    /// Turns per-subject histories on when `max_msgs_per_subject` is above 1, which often needs a subject's oldest
+    /// message. Histories of existing messages are built now if they all fit in memory, else on demand per subject.
     fn keep_histories(&mut self) {
         let wanted = self.limits.max_per_subject.is_some_and(|max| max > 1);
         if !self.subjects.set_histories(wanted) {
@@ -231,8 +233,8 @@ impl StreamLog {
         }
     }
 
-    /// Skips `from..to`. After damage in the journal the messages are lost. Otherwise they were refused, for example on
-    /// a full disk.
+    /// Skips the sequences `from..to`. When replaying a damaged journal, they are reported as lost. Otherwise they were
+    /// refused, for example on a full disk.
     fn give_up(&mut self, from: Seq, to: Seq) {
         if self.context.lossy && self.applied <= self.replay_end {
             let lost = (from.0..to.0).take(LOST_MAX).map(|seq| (Seq(seq), 0));

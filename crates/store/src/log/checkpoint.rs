@@ -1,5 +1,19 @@
-//! Checkpoints: which messages are durable in segments, which are deleted, and the owner's state. The journal is not
-//! needed up to a checkpoint's index. Each is kept twice, so that one damaged copy costs nothing.
+//! Stream checkpoints: the segments and their deleted slots, the saved indexes, and the owner's state, as of one log
+//! index.
+//!
+//! 1. The owner assigns the whole tail to segments and captures the stream's state. One checkpoint runs at a time.
+//! 2. The worker, whose jobs run in order, has written those records by the time it starts the checkpoint, and fails it
+//!    if a write failed. For a replica it flushes the journal, so that the checkpoint is never ahead of the durable
+//!    log.
+//! 3. The worker syncs the segments that have no index, the subject runs and the folder. It then replaces the two
+//!    copies of the checkpoint atomically, one after the other.
+//! 4. The journal entries up to the index are released; a replica's log may now be purged up to it.
+//! 5. The owner collects the result, starts pending secure erases, and removes the files that only the previous
+//!    checkpoint referred to.
+//!
+//! Everything that a checkpoint refers to is durable before the checkpoint is, and stays until both copies are
+//! replaced. So a crash leaves the old or the new checkpoint in each copy, and the journal has all later entries.
+//! Opening the stream uses the newer intact copy and repairs the other. A failed checkpoint is retried after a delay.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -26,10 +40,10 @@ const MAGIC: [u8; 8] = *b"NJCKPT01";
 /// The two copies.
 const NAMES: [&str; 2] = ["CHECKPOINT", "CHECKPOINT.copy"];
 
-/// Least time between checkpoints of a replica that pins old journal files, nanoseconds.
+/// Minimum time between checkpoints of a replica that pins old journal files, nanoseconds.
 const PINNED_NS: i64 = 10_000_000_000;
 
-/// A segment as a checkpoint names it.
+/// A segment's entry in a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SegmentEntry {
     pub(crate) base: Seq,
@@ -185,12 +199,12 @@ impl Checkpoint {
     /// Reads both copies.
     ///
     /// # Errors
-    /// When one is of a format that this build does not know.
+    /// When a copy has a format that this build does not know.
     pub(crate) fn read(disk: &dyn Disk, vault: Option<&Vault>, dir: &Path) -> io::Result<Copies> {
         Self::read_as(disk, vault, dir, dir)
     }
 
-    /// Reads both copies in a renamed folder. Encrypted files open only under their original path, `made_as`.
+    /// Reads both copies in a renamed folder. Encrypted files decrypt only under their original folder, `original_dir`.
     pub(crate) fn read_as(
         disk: &dyn Disk,
         vault: Option<&Vault>,
@@ -221,21 +235,21 @@ impl Checkpoint {
     }
 }
 
-/// The copies of a checkpoint as they are found.
+/// Result of reading both copies of a checkpoint.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Copies {
-    /// The newest intact one.
+    /// The newest intact copy.
     pub(crate) newest: Option<Checkpoint>,
     /// Whether both copies are intact and equal.
     pub(crate) alike: bool,
-    /// Whether one is not encrypted.
+    /// Whether any copy is unencrypted.
     pub(crate) plain: bool,
-    /// Files that do not verify.
+    /// Paths of the damaged copies.
     pub(crate) damaged: Vec<PathBuf>,
 }
 
 impl StreamLog {
-    /// Assigns the tail to segments. The worker then writes and syncs it, and writes the checkpoint.
+    /// Starts a checkpoint: assigns the tail to segments, then queues a job that syncs them and writes the checkpoint.
     pub(super) fn start_checkpoint(&mut self, applied: LogIndex, owner: &Bytes) {
         if self.jobs.checkpoint.is_some() {
             return;
@@ -277,9 +291,9 @@ impl StreamLog {
         let vault = self.context.pool.vault.clone();
         let (context, member) = (Arc::clone(&self.context), self.member.clone());
         let unwritten = Arc::clone(&self.jobs.unwritten);
-        // The folder's own name has not been synced yet.
+        // Before the first checkpoint, the folder's entry in its parent has not been synced.
         let unnamed = (self.checkpointed == LogIndex(0)).then(|| self.dir.parent().map(Path::to_owned));
-        // The worker runs this after the appends that it already has.
+        // The worker runs this after the segment writes that are already queued.
         self.jobs.checkpoint = Some(self.worker.submit(move || -> io::Result<LogIndex> {
             let journal = &context.journal;
             may_begin(&context, &unwritten, member.is_some())?;
@@ -304,7 +318,7 @@ impl StreamLog {
         }));
     }
 
-    /// Takes the outcome of a checkpoint.
+    /// Handles the result of a checkpoint job.
     pub(super) fn finish_checkpoint(&mut self, outcome: io::Result<LogIndex>, now_ns: i64) {
         self.jobs.checkpoint = None;
         match outcome {
@@ -312,7 +326,8 @@ impl StreamLog {
                 self.checkpointed = applied;
                 self.jobs.truncations -= self.jobs.truncations_at_checkpoint;
                 if self.member.is_some() {
-                    // Its log drops entries when the other replicas have them, which a checkpoint does not speed up.
+                    // A replica purges its log once the other replicas have the entries, so more checkpoints would not
+                    // unpin the journal.
                     self.jobs.pinned_retry_ns = now_ns.saturating_add(PINNED_NS);
                 }
                 self.context.figures.checkpointed();
@@ -356,7 +371,7 @@ impl StreamLog {
     }
 }
 
-/// Whether a checkpoint can be written now.
+/// Fails unless a checkpoint can be written now.
 fn may_begin(context: &Context, unwritten: &AtomicUsize, is_member: bool) -> io::Result<()> {
     if context.is_hurried() {
         return Err(io::Error::other("the store is closed"));
@@ -365,8 +380,8 @@ fn may_begin(context: &Context, unwritten: &AtomicUsize, is_member: bool) -> io:
         return Err(io::Error::other("not all messages are in segments yet"));
     }
     if is_member {
-        // Applied entries may be durable on other servers only. The log must have them before the checkpoint does,
-        // since other replicas may need them from here.
+        // Applied entries may be durable on other servers only. The local log must have them before the checkpoint
+        // does, since other replicas may need to fetch them from here.
         context.journal.flush();
     }
     // After a failed sync, a second one succeeds without writing the lost data.
@@ -376,8 +391,9 @@ fn may_begin(context: &Context, unwritten: &AtomicUsize, is_member: bool) -> io:
         .map_or(Ok(()), |why| Err(io::Error::other(why)))
 }
 
-/// Stops all writing after a failed sync: the content of the disk is unknown, and another sync would not repair it. The journal
-/// still has everything. Passing causes, such as a full disk, are excepted: the next attempt writes the data again.
+/// Poisons the journal if a sync failed: the content of the disk is unknown, and another sync would not repair it. The
+/// journal still has everything. Transient errors, such as a full disk, are exempt: the next attempt writes the data
+/// again.
 pub(crate) fn force(journal: &Journal, synced: io::Result<()>) -> io::Result<()> {
     if let Err(error) = &synced
         && !passes(error)
@@ -387,11 +403,11 @@ pub(crate) fn force(journal: &Journal, synced: io::Result<()>) -> io::Result<()>
     synced
 }
 
-/// Syncs the records of `segment`. If that fails for a cause that passes, it writes all of them again, so that the next
-/// sync includes data this one may have lost.
+/// Syncs the records of `segment`. After a transient error, rewrites the file's content, so that the next sync covers
+/// data that this one may have dropped.
 ///
 /// # Errors
-/// As the disk says; all writing ends unless the cause passes and every record is still there.
+/// On an I/O error. The journal is poisoned unless the error is transient and every record is still intact.
 pub(crate) fn force_segment(journal: &Journal, file: &dyn DiskFile, segment: &Segment) -> io::Result<()> {
     let Err(error) = file.sync_data() else {
         return Ok(());

@@ -1,5 +1,5 @@
-//! Background work of a stream: copies the tail to segments, seals full ones, removes empty ones.
-//! The owner assigns offsets; the worker writes.
+//! Draining: copies a stream's tail to segments in the background, seals full segments and removes empty ones. The
+//! owner assigns offsets; the worker writes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,7 +23,7 @@ use crate::segment::write::{self, Appended, NewRecords, Sealed, Target};
 use crate::segment::{Offsets, RECORDS_AT, Segment, SegmentId, data_name, index_name};
 use crate::worker::Outcome;
 
-/// Delay before a failed write is repeated, nanoseconds.
+/// Delay before a failed write is retried, nanoseconds.
 pub(super) const RETRY_NS: i64 = 1_000_000_000;
 
 /// Records that are being written to a segment.
@@ -33,7 +33,7 @@ pub(super) struct Draining {
     pub(super) at: u64,
     /// Layout of the records at the front of the tail.
     pub(super) laid: SegmentLayout,
-    /// Target of compressed or encrypted records.
+    /// The block file, if the segment is compressed or encrypted.
     pub(super) blocks: Option<Arc<Blocks>>,
     pub(super) outcome: Option<Outcome<io::Result<Appended>>>,
     /// Whether the last attempt failed; shared with the worker.
@@ -54,32 +54,32 @@ pub(super) struct Jobs {
     pub(super) checkpoint: Option<Outcome<io::Result<LogIndex>>>,
     /// Earliest time of the next checkpoint after a failed one, nanoseconds.
     pub(super) checkpoint_retry_ns: i64,
-    /// Time before which a replica ignores the journal's wish for another checkpoint, nanoseconds.
+    /// Time before which a replica ignores the journal's requests for another checkpoint, nanoseconds.
     pub(super) pinned_retry_ns: i64,
-    /// Files to remove when the next checkpoint, which does not name them, is durable.
+    /// Files to remove once the next checkpoint, which no longer refers to them, is durable.
     pub(super) garbage: Vec<PathBuf>,
     pub(super) garbage_at_checkpoint: usize,
     /// Whether messages were removed since the last checkpoint began.
     pub(super) removed: bool,
     /// The value of `removed` when the current checkpoint began.
     pub(super) removed_at_checkpoint: bool,
-    /// Truncations of a replica that no durable checkpoint has. No entry of its log repeats them.
+    /// Number of a replica's truncations that no durable checkpoint includes. Replaying its log would not repeat them.
     pub(super) truncations: usize,
     pub(super) truncations_at_checkpoint: usize,
     /// Deleted records to overwrite once a checkpoint records their deletion.
     pub(super) erase: Vec<Erase>,
     pub(super) erase_at_checkpoint: usize,
-    /// Deleted messages to overwrite in the journal at the same time.
+    /// Erased messages to overwrite in the journal once a checkpoint records their deletion.
     pub(super) scrub: Vec<Seq>,
     pub(super) scrub_at_checkpoint: usize,
     pub(super) scrubbing: Option<Scrubbing>,
-    /// Number of page faults that failed, as of the last check.
+    /// Number of unreadable mapped pages as of the last check.
     pub(super) faults: u64,
     /// Whether the owner expects nobody to read new messages.
     pub(super) is_unread: bool,
 }
 
-/// Messages the journal overwrites.
+/// A running request to overwrite erased messages in the journal.
 #[derive(Debug)]
 pub(super) struct Scrubbing {
     seqs: Vec<Seq>,
@@ -105,7 +105,7 @@ impl StreamLog {
         }
     }
 
-    /// A segment to be filled from `base` on.
+    /// Creates an empty segment that starts at `base`.
     fn new_segment(&self, base: Seq) -> Segment {
         let id = SegmentId {
             base,
@@ -118,7 +118,7 @@ impl StreamLog {
         segment
     }
 
-    /// Assigns all records of the tail to segments and has them written.
+    /// Assigns all records of the tail to segments, and queues their writes.
     pub(super) fn place_tail(&mut self) {
         while self.tail_placed < self.tail.len() {
             self.place_some();
@@ -235,8 +235,8 @@ impl StreamLog {
         self.drop_empty_segments();
     }
 
-    /// Chooses a generation whose file names are not among those still to be removed. Truncation makes a base come
-    /// again.
+    /// Picks a generation whose file names are not scheduled for removal. After a truncation, a base sequence can
+    /// recur.
     fn avoid_garbage(&mut self, base: Seq) {
         let mut generation = self.generation;
         while self.is_garbage(SegmentId { base, generation }) {
@@ -245,7 +245,7 @@ impl StreamLog {
         self.generation = generation;
     }
 
-    /// Whether a file of this segment is removed after the next checkpoint.
+    /// Whether a file of this segment is scheduled for removal after the next checkpoint.
     pub(super) fn is_garbage(&self, id: SegmentId) -> bool {
         let paths = [data_name(id), index_name(id)].map(|name| self.dir.join(name));
         paths.iter().any(|path| self.jobs.garbage.contains(path))
@@ -293,7 +293,7 @@ impl StreamLog {
         self.submit_seal(self.segments.len() - 1);
     }
 
-    /// Has the index of a segment written.
+    /// Queues a job that syncs segment `n` and writes its index.
     pub(super) fn submit_seal(&mut self, n: usize) {
         let segment = &self.segments[n];
         let (id, len) = (segment.id(), segment.len);
@@ -310,7 +310,7 @@ impl StreamLog {
         );
         // The worker runs this after the appends of this segment.
         let outcome = self.worker.submit(move || {
-            // An index made now would lack unwritten records, and nobody would sync them later.
+            // An index built now would lack the unwritten records, and nothing would sync them later.
             if unwritten.load(Ordering::Relaxed) > 0 {
                 return Err(io::Error::other("not all of its messages are written yet"));
             }
@@ -338,7 +338,7 @@ impl StreamLog {
         }
     }
 
-    /// Installs what the worker has finished.
+    /// Installs the results of finished worker jobs.
     pub(super) fn collect(&mut self, now_ns: i64) {
         self.collect_drained(now_ns);
         // Rewritten segments are installed first, so that erasures find them under their new name.
@@ -351,9 +351,9 @@ impl StreamLog {
         self.collect_scrubbed();
     }
 
-    /// Writes parts of the tail while messages arrive faster than upkeep runs.
+    /// Drains a large tail from the append path, for when messages arrive faster than upkeep runs.
     pub(super) fn relieve_tail(&mut self) {
-        // Parts are smaller while all streams together exceed their memory.
+        // Drain earlier while the store exceeds its memory budget.
         let piece = if self.share.is_over() {
             DRAIN_SMALL_BYTES
         } else {
@@ -368,7 +368,7 @@ impl StreamLog {
         if self.jobs.draining.is_empty() && self.uncopied.bytes() >= piece {
             self.place_tail();
         }
-        // Opening a stream may wait for the worker, so that the journal's content is never in memory all at once.
+        // Replay may block on the worker, so that the journal's content is never in memory all at once.
         if self.applied <= self.replay_end && self.uncopied.bytes() > REPLAY_BYTES_MAX {
             self.worker.drain();
             self.collect_drained(self.last_append_ns);
@@ -387,7 +387,7 @@ impl StreamLog {
         first.is_some_and(|job| job.failed.load(Ordering::Relaxed))
     }
 
-    /// Installs copied parts of the tail, and repeats failed ones.
+    /// Installs finished segment writes, and retries failed ones.
     fn collect_drained(&mut self, now_ns: i64) {
         self.forget_deleted();
         let holds_back = self.holds_back();
@@ -464,8 +464,8 @@ impl StreamLog {
         self.drop_empty_segments();
     }
 
-    /// Has the journal overwrite messages that the checkpoint at `applied` records as deleted. One request runs at a
-    /// time.
+    /// Asks the journal to overwrite the erased messages that the checkpoint at `applied` records as deleted. One
+    /// request runs at a time.
     pub(super) fn submit_scrub(&mut self, applied: LogIndex) {
         if self.jobs.scrubbing.is_some() || self.jobs.scrub_at_checkpoint == 0 {
             return;
@@ -493,7 +493,7 @@ impl StreamLog {
         if Arc::strong_count(&job.done) > 1 {
             self.jobs.scrubbing = Some(job);
         } else if !job.done.load(Ordering::Acquire) {
-            // The journal dropped the request; the next checkpoint repeats it.
+            // The journal dropped the request; the next checkpoint retries it.
             let text = format!(
                 "group {}: overwriting deleted messages in the journal failed",
                 self.group
@@ -503,8 +503,8 @@ impl StreamLog {
         }
     }
 
-    /// Has bytes of a segment overwritten. After a failure the next opening of the stream repeats it, as long as the
-    /// checkpoint lists it. A removed segment needs nothing.
+    /// Queues a job that overwrites bytes of a segment. If it fails, it is retried when the stream is next opened,
+    /// provided that the checkpoint still lists it. A removed segment needs no erasing.
     pub(super) fn submit_erase(&self, erase: Erase) {
         let target = self.target(erase.segment);
         let segment = self.segments.iter().find(|s| s.id() == erase.segment);

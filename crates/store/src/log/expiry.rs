@@ -6,10 +6,10 @@ use crate::record::{RecordView, TTL_NEVER};
 use crate::traits::Due;
 
 const SECOND_NS: i64 = 1_000_000_000;
-/// Sequences per page. Pages with messages that have their own TTL are remembered.
+/// Sequences per page. The stream tracks which pages have messages with their own TTL.
 const PAGE: u64 = 4096;
 
-/// The page `seq` is in.
+/// Returns the page that contains `seq`.
 pub(super) const fn page_of(seq: Seq) -> u64 {
     seq.0 / PAGE
 }
@@ -27,7 +27,7 @@ impl StreamLog {
         }
     }
 
-    /// Reads the TTLs of messages in `pages`; all other messages have none.
+    /// Loads the TTLs of the messages in `pages`; messages in other pages have none.
     pub(super) fn learn_ttls(&mut self, pages: &[u64]) {
         for page in pages {
             let end = Seq((page + 1).saturating_mul(PAGE));

@@ -10,9 +10,9 @@ use crate::ids::Seq;
 use crate::subjects::SubjectState;
 use crate::traits::TooMany;
 
-/// Subjects per page whose last message needs a search.
+/// Maximum number of subjects per page whose last message needs a search.
 const UNSURE_MAX: usize = 256;
-/// From this many subjects on, a search from the end is faster than asking each.
+/// From this many matching subjects on, a backward scan is faster than a lookup per subject.
 const FEW: usize = 1024;
 
 /// One page of a walk over last messages.
@@ -22,7 +22,7 @@ struct Page {
     unsure: Vec<Vec<u8>>,
     /// Subject after which the next page starts; `None` after the last page.
     after: Option<Vec<u8>>,
-    /// The caller has enough.
+    /// Whether the callback stopped the walk.
     is_enough: bool,
 }
 
@@ -48,8 +48,8 @@ impl StreamLog {
         Some(last)
     }
 
-    /// Last message at or before `up_to` that matches `filter`. Asks each matching subject if these are few, else
-    /// searches from the end, where a match is soon found.
+    /// Returns the last message at or before `up_to` that matches `filter`. Looks up each matching subject if there are
+    /// few. Otherwise scans backwards, which soon finds a match.
     pub(super) fn last_of_few(&mut self, filter: &FilterSet, up_to: Seq) -> Option<Seq> {
         if filter.is_all() || up_to < self.last() {
             return self.find_last(filter, up_to);
@@ -111,7 +111,7 @@ impl StreamLog {
         }
     }
 
-    /// Calls `each` for one page of subjects after `behind` whose first matching filter is the n-th.
+    /// Calls `each` for one page of the subjects after `start_after` whose first matching filter is the n-th.
     fn page_of_lasts(
         &mut self,
         filter: &FilterSet,
@@ -144,8 +144,8 @@ impl StreamLog {
         self.find_last(&FilterSet::new(vec![Filter::parse(subject).ok()?]), up_to)
     }
 
-    /// Calls `each` for subjects after `after` that match the n-th filter and none before it, in order. Over all
-    /// filters, every subject comes once.
+    /// Calls `each`, in order, for the subjects after `after` that match the n-th filter and no earlier one. Over all
+    /// filters, this visits every subject once.
     pub(super) fn each_subject_once(
         &mut self,
         filter: &FilterSet,

@@ -1,5 +1,5 @@
-//! Assigns records of the tail to offsets in a segment. A batch that is still whole is written as one part; a large one
-//! from its place in memory without a copy, since padding before it aligns both to the same offset in a page.
+//! Assigns records of the tail to offsets in a segment. A batch that has lost no record is written as one slice. A
+//! large one is written without a copy: padding gives it the same offset within a page in the file as in memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ struct Whole {
 }
 
 impl Whole {
-    /// Sequence after its last record.
+    /// Sequence after the batch's last record.
     const fn end(&self) -> Seq {
         Seq(self.base.0 + self.count as u64)
     }
 
-    /// Whether it is written without a copy.
+    /// Whether the batch is written without a copy.
     fn is_large(&self) -> bool {
         is_lent(&self.bytes) && are_large(self.count, self.bytes.len() as u64)
     }
@@ -44,7 +44,7 @@ fn gap(at: u64) -> usize {
 pub(super) struct WholeBatches(VecDeque<Whole>);
 
 impl WholeBatches {
-    /// Adds the batch that `tail` ends with, unless a record of it is missing there.
+    /// Adds the batch that `tail` ends with, unless one of its records was already removed.
     pub(super) fn push(&mut self, batch: &Batch, tail: &VecDeque<Option<Bytes>>) {
         let whole = Whole {
             base: batch.base_seq,
@@ -57,7 +57,7 @@ impl WholeBatches {
         }
     }
 
-    /// Drops the batch with `seq`, which was removed: its memory must go with its last record.
+    /// Drops the batch that contains the removed message `seq`, so that its memory is freed with its last record.
     pub(super) fn forget(&mut self, seq: Seq) {
         let n = self.0.partition_point(|whole| whole.end() <= seq);
         if self.0.get(n).is_some_and(|whole| whole.base <= seq) {
@@ -86,7 +86,7 @@ impl WholeBatches {
     }
 }
 
-/// Records and their places in a segment.
+/// Records laid out for one write to a segment.
 #[derive(Debug, Default)]
 pub(super) struct SegmentLayout {
     /// Records and the padding between them, in order.
@@ -97,7 +97,8 @@ pub(super) struct SegmentLayout {
     pub(super) covers: usize,
 }
 
-/// Assigns records of `tail`, whose first sequence is `from`, to the end of `segment` until that is `limit` long.
+/// Assigns records of `tail`, whose first sequence is `from`, to the end of `segment`, until the segment has `limit`
+/// bytes.
 pub(super) fn lay_out<'a>(
     segment: &mut Segment,
     limit: u64,
@@ -110,7 +111,7 @@ pub(super) fn lay_out<'a>(
         return laid;
     };
     let offsets = Arc::make_mut(offsets);
-    // Records up to here are part of a whole batch.
+    // Records before this index belong to a batch that is written as one slice.
     let mut within = 0;
     for (n, record) in tail.clone().enumerate() {
         if n >= within {

@@ -1,8 +1,9 @@
-//! One stream's messages: a tail of recent records in memory, and segments with older ones. One owner calls it. Only
-//! the worker writes to the disk; the owner reads mapped segments.
+//! One stream's messages: a tail of recent records in memory, and segments with older ones. A single owner calls it.
+//! Only the worker writes segments; the owner reads them through mappings.
 //!
-//! Every live sequence is read from exactly one place: the tail covers `tail_base` up to the last sequence, segments
-//! cover everything before. Records that are being written to a segment are read from the tail until they are there.
+//! Every live sequence is read from exactly one place: the tail covers `tail_base` up to the last sequence, and
+//! segments cover everything before. Records that are being written to a segment are read from the tail until the write
+//! is done.
 
 mod append;
 mod checkpoint;
@@ -81,11 +82,11 @@ const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 const SEGMENT_BYTES_MIN: u64 = 4 * 1024;
 /// Size at which the tail is copied to a segment, bytes.
 const DRAIN_BYTES: u64 = 1024 * 1024;
-/// The same while all streams together exceed their memory, bytes.
+/// The drain threshold while the store exceeds its memory budget, bytes.
 const DRAIN_SMALL_BYTES: u64 = 64 * 1024;
 /// Size of the tail above which the stream is overloaded, bytes.
 const TAIL_BYTES_MAX: u64 = 8 * DRAIN_BYTES;
-/// The same for large messages, whose segments take less time to seal.
+/// The overload threshold for large messages, whose segments take less time to seal.
 const LARGE_TAIL_BYTES_MAX: u64 = 4 * DRAIN_BYTES;
 /// Size of the tail above which opening a stream waits for the worker, bytes.
 const REPLAY_BYTES_MAX: u64 = 2 * DRAIN_BYTES;
@@ -99,11 +100,11 @@ const CHECKPOINT_AGE_NS: i64 = 60_000_000_000;
 const VERIFY_AGAIN_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// A segment is rewritten when less than one in this many bytes is live.
 const COMPACT_SHARE: u64 = 2;
-/// Least space that rewriting a segment must free, bytes.
+/// Minimum space that rewriting a segment must free, bytes.
 const COMPACT_BYTES_MIN: u64 = 1024 * 1024;
 
 const _: () = assert!(DRAIN_BYTES < SEGMENT_BYTES && SEGMENT_BYTES < CHECKPOINT_BYTES);
-// Checkpoints write the subject table, which so stays a quarter of all writes at most.
+// Checkpoints write the subject table, which this keeps to at most a quarter of all writes.
 const _: () = assert!(4 * crate::memory::STREAM_BYTES_MAX as u64 <= CHECKPOINT_BYTES);
 const _: () = assert!(SEGMENT_BYTES < u32::MAX as u64);
 
@@ -131,24 +132,24 @@ pub(crate) struct StreamLog {
     /// Records at the front of the tail that are already assigned to a segment.
     tail_placed: usize,
     subjects: Subjects,
-    /// Subject indexes of unsealed messages.
+    /// Subject indexes of messages that are not in an indexed segment.
     chunks: spans::Chunks,
     /// The stream's share of the memory budget.
     share: Share,
     /// Memory of offsets and segment indexes as of the last upkeep, bytes.
     places_bytes: usize,
-    /// Earliest time to write the subject index again after a failure, nanoseconds.
+    /// Earliest time to retry a failed write of the subject index, nanoseconds.
     subjects_retry_ns: i64,
     state: State,
     limits: Limits,
     ttl: BTreeSet<(i64, Seq)>,
     /// Pages of sequences with messages that have, or had, their own TTL.
     mortal: BTreeSet<u64>,
-    /// Search position of the age limit: older messages that are left never expire.
+    /// Cursor for the age limit: live messages before it never expire.
     age_cursor: Seq,
-    /// Damaged messages and their bytes; reading may find more.
+    /// Damaged messages and their sizes; reads may find more.
     lost: Mutex<BTreeMap<Seq, u64>>,
-    /// Damaged messages of unknown size and subject were removed, so totals may be off.
+    /// Whether damaged messages of unknown size and subject were removed, so that totals may be wrong.
     is_miscounted: bool,
     /// Last entry to be replayed from the journal.
     replay_end: LogIndex,
@@ -159,9 +160,10 @@ pub(crate) struct StreamLog {
     dirty_since_ns: Option<i64>,
     last_append_ns: i64,
     applied: LogIndex,
-    /// The last entry that a checkpoint on disk has.
+    /// Last entry covered by a durable checkpoint.
     checkpointed: LogIndex,
-    /// Log of the replica, which decides when journal entries are dropped; checkpoints do otherwise.
+    /// The raft log if the stream is a replica. It then decides when journal entries are released; otherwise
+    /// checkpoints do.
     member: Option<Arc<member::Log>>,
 }
 

@@ -26,12 +26,12 @@ use crate::segment::{HOLE, Offsets, Segment, parse_name, write};
 use crate::store::Context;
 use crate::traits::{Limits, MsgStore as _, State};
 
-/// Entries of a stream in the journal.
+/// A stream's recovered journal entries, and what may be missing from them.
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    /// Its entries.
+    /// The entries, in order.
     pub(crate) entries: Vec<Waiting>,
-    /// Whether some entries were emptied because a checkpoint covered them.
+    /// Whether some entries were securely erased after a checkpoint covered them.
     pub(crate) is_erased: bool,
     /// Whether messages after the last entry may be missing. Never set for a replica, which gets later messages from its
     /// log or its leader.
@@ -45,8 +45,8 @@ pub(crate) struct Replay {
 pub(crate) struct MemberReplay {
     /// Whether any entry may be missing, because the log is damaged or was purged.
     pub(crate) lacks_entries: bool,
-    /// Set for the only replica of a stream if its log was purged: without a checkpoint, segments provide the messages before
-    /// this one.
+    /// Set for a stream's only replica if its log was purged. Without a checkpoint, the messages before this sequence
+    /// are recovered from segments.
     pub(crate) rebuild_before: Option<Seq>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct StreamFiles {
 }
 
 impl StreamLog {
-    /// A stream without messages.
+    /// Creates an empty stream.
     pub(crate) fn create(
         context: Arc<Context>,
         group: GroupId,
@@ -87,7 +87,7 @@ impl StreamLog {
         let share = Share::new(Arc::clone(&context.memory));
         let uncopied = match options.storage {
             Storage::File => context.journal.uncopied(),
-            // Takes no space on a disk.
+            // A memory stream needs no disk space.
             Storage::Memory => Uncopied::default(),
         };
         let subjects = no_subjects(&context, &files.dir, options.storage);
@@ -136,7 +136,7 @@ impl StreamLog {
         })
     }
 
-    /// Opens a stream from its checkpoint. Without one, takes what the journal and the segments have.
+    /// Opens a stream from its checkpoint. Without one, recovers what the journal and the segments have.
     pub(crate) fn open(
         context: Arc<Context>,
         group: GroupId,
@@ -176,7 +176,7 @@ impl StreamLog {
             });
         };
         if is_healed {
-            // First, since new runs are not in the checkpoint yet.
+            // Do this first: loading may write new runs, which the checkpoint does not list.
             log.remove_runs(&checkpoint)?;
         }
         log.load_checkpoint(&checkpoint)?;
@@ -193,7 +193,8 @@ impl StreamLog {
         })
     }
 
-    /// Takes the messages before `end` from segments. The replica's log has those from `end` on, unless that is `u64::MAX`.
+    /// Recovers the messages before `end` from segments. The replica's log has those from `end` on, unless that is
+    /// `u64::MAX`.
     fn rebuild(&mut self, end: Seq) -> io::Result<()> {
         self.salvage(Seq(u64::MAX))?;
         if end <= self.last() {
@@ -208,8 +209,8 @@ impl StreamLog {
         Ok(())
     }
 
-    /// Removes the segments of a replica without a checkpoint, whose log replays everything. If that log `lacks_entries`
-    /// they are quarantined instead: no other server may have their messages.
+    /// Removes the segments of a replica without a checkpoint, whose log replays everything. If that log
+    /// `lacks_entries`, quarantines them instead: they may hold the only copy of their messages.
     fn drop_segments(&self, lacks_entries: bool) -> io::Result<()> {
         let none = Checkpoint::default();
         if !lacks_entries {
@@ -221,8 +222,8 @@ impl StreamLog {
         Ok(())
     }
 
-    /// The newest checkpoint, and whether both copies are intact again. Files that only the older one names must stay
-    /// until then.
+    /// Reads the newest checkpoint and repairs the other copy. Also returns whether both copies are intact now. Until
+    /// they are, files that only the older copy refers to must stay.
     fn read_checkpoint(&self) -> io::Result<(Option<Checkpoint>, bool)> {
         let (disk, damage) = (self.context.disk.as_ref(), &self.context.damage);
         let vault = self.context.pool.vault.as_deref();
@@ -243,8 +244,8 @@ impl StreamLog {
         Ok((found.newest, healed.is_ok()))
     }
 
-    /// Opens a stream without a checkpoint. The journal may have all entries of a young stream; segments have the
-    /// missing start of an older one.
+    /// Opens a stream without a checkpoint. The journal may still have all entries of a new stream. For an older
+    /// stream, segments supply the messages that the journal lacks.
     fn open_without_checkpoint(&mut self, journal: Replay) -> io::Result<Vec<Waiting>> {
         let none = Checkpoint::default();
         let mut missing = gaps(&journal.entries, LogIndex(0), Seq(1), false);
@@ -255,8 +256,8 @@ impl StreamLog {
             missing.pop();
         }
         let first = journal.entries.iter().find_map(|entry| entry.first);
-        // If the stream was opened without its checkpoint before, its entries start at the first index again, after
-        // messages in segments.
+        // If the stream was opened without its checkpoint before, its entries restart at the first index, and follow
+        // the messages in segments.
         let segments = segments_in(self.context.disk.as_ref(), &self.dir)?;
         // The first entry may not have the lowest sequence, if the stream was truncated after it.
         let lowest = journal.entries.iter().filter_map(|entry| entry.first).min();
@@ -273,7 +274,7 @@ impl StreamLog {
         self.salvage(end.unwrap_or(Seq(u64::MAX)))?;
         let at = last.map_or(0, |gap| gap.at);
         let end = self.last().next();
-        // A command before the last gap applied to fewer messages: a purge would remove too many now.
+        // Drop commands before the last gap. They applied to fewer messages, so a purge would now remove too many.
         let mut n = 0;
         entries.retain(|entry| {
             n += 1;
@@ -322,7 +323,8 @@ impl StreamLog {
         Ok(())
     }
 
-    /// Restores indexes from the checkpoint if their files are there, else from the messages.
+    /// Restores the subject index and TTLs from the checkpoint if its files are intact; otherwise rebuilds them from
+    /// the messages.
     fn recall(&mut self, checkpoint: &Checkpoint) {
         let mut both = self.segments.iter().zip(&checkpoint.segments);
         let whole = both.all(|(segment, entry)| segment.live() == 0 || segment.data.end() >= entry.len);
@@ -411,14 +413,14 @@ impl StreamLog {
         Some(index.kept_as(anew, &self.context.pool, path))
     }
 
-    /// Removes files that the checkpoint does not name, left by interrupted jobs. The journal has all their messages
-    /// that count.
+    /// Removes segment files that the checkpoint does not refer to, left by interrupted jobs. The journal has all of
+    /// their messages that are still needed.
     pub(super) fn remove_strays(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let strays = self.strays(checkpoint)?;
         strays.iter().try_for_each(|path| self.context.disk.remove(path))
     }
 
-    /// Segment files that the checkpoint does not name.
+    /// Lists the segment files that the checkpoint does not refer to.
     pub(super) fn strays(&self, checkpoint: &Checkpoint) -> io::Result<Vec<PathBuf>> {
         let mut strays = Vec::new();
         for name in self.context.disk.list(&self.dir)? {

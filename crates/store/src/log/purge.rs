@@ -40,19 +40,20 @@ impl StreamLog {
         before - self.state.msgs
     }
 
-    /// Removes all messages at once, when the caller does not need each one.
+    /// Removes all messages at once, for callers that need no notification per message.
     fn purge_whole(&mut self) -> u64 {
         let count = self.state.msgs;
         if count == 0 {
             return 0;
         }
         for n in (0..self.segments.len()).rev() {
-            // Sealed, since failed writes on a full disk are dropped only if no live message needs the segment.
+            // Seal the segment: a write that failed on a full disk is dropped only if no live message needs the
+            // segment.
             self.segments[n].sealed = true;
             if self.drop_segment(n) {
                 continue;
             }
-            // A job still writes to it, or the tail has records assigned to it.
+            // A job is still writing to the segment, or the tail has records assigned to it.
             let segment = &mut self.segments[n];
             for slot in 0..segment.slots {
                 segment.deleted.insert(slot);
@@ -97,7 +98,7 @@ impl StreamLog {
                 count += 1;
                 left = left.saturating_sub(1);
             }
-            // The only subject may have no messages left long before the stream ends.
+            // A literal subject may run out of messages long before the end of the stream.
             if filter.is_literal() && self.subject(filter.as_bytes()).is_none() {
                 break;
             }

@@ -1,4 +1,4 @@
-//! Finds messages in memory and mapped segments. Only caches change.
+//! Looks up and counts messages in the tail and in mapped segments. Changes only caches.
 
 use std::ops::{ControlFlow, Range};
 
@@ -57,7 +57,7 @@ impl StreamLog {
         }
     }
 
-    /// The first live sequence at or behind `from`.
+    /// Returns the first live sequence at or after `from`.
     pub(super) fn next_live(&self, from: Seq) -> Option<Seq> {
         if from < self.tail_base
             && let Some(seq) = self.next_in_segments(from)
@@ -153,12 +153,12 @@ impl StreamLog {
         total
     }
 
-    /// Counts matching messages from `from` on. Counts those before it instead if that is less work and the total is
-    /// known.
+    /// Counts matching messages from `from` on. If the total is known and it is less work, counts the earlier messages
+    /// and subtracts them.
     fn count_behind(&mut self, filter: &FilterSet, from: Seq) -> u64 {
         let behind = self.segments.len() - self.segments.partition_point(|s| s.end() <= from);
         let total = match filter.filters() {
-            // Lost messages may be in only one of the two counts.
+            // Lost messages may be included in only one of the two counts.
             [one] if behind > self.segments.len() / 2 && !self.has_lost() => self.count_at_once(one),
             _ => None,
         };

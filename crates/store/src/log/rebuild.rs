@@ -1,5 +1,5 @@
-//! The subject index, times to live and damage: rebuilt from the segments when a stream is opened, or taken from a
-//! checkpoint.
+//! Saves the subject index and TTLs in checkpoints, and rebuilds them from the segments when a stream is opened without
+//! them.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,7 +13,7 @@ use crate::segment::Segment;
 use crate::segment::cursor::Cursor;
 use crate::subjects::{Damaged, Keep, SavedSubjects, run_number};
 
-/// Indexes in a checkpoint, which spare reading all messages when a stream is opened.
+/// Indexes saved in a checkpoint, so that opening the stream need not read all messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct SavedIndexes {
     pub(crate) subjects: SavedSubjects,
@@ -41,8 +41,8 @@ impl SavedIndexes {
 }
 
 impl StreamLog {
-    /// Snapshot of the subject index and TTLs, with the runs that are obsolete once it is stored. `changed` is the
-    /// number of bytes since the last checkpoint.
+    /// Captures the subject index and the TTL pages for a checkpoint, and schedules obsolete runs for removal after it.
+    /// `changed` is the number of bytes written since the last checkpoint.
     pub(super) fn keep_learnt(&mut self, changed: u64) -> Option<(Keep, Vec<u64>)> {
         let little = changed < self.subjects.table_bytes() as u64;
         let settle = little && !self.context.journal.is_full();
@@ -52,7 +52,7 @@ impl StreamLog {
         Some((keep?, self.mortal.iter().copied().collect()))
     }
 
-    /// Rebuilds the subject index, times to live and damage from the segments.
+    /// Rebuilds the subject index, the TTLs and the list of damaged messages from the segments.
     pub(super) fn build_subjects(&mut self) {
         let segments = std::mem::take(&mut self.segments);
         let bytes = self.learn_all(&segments).unwrap_or_else(|Damaged| {
@@ -96,7 +96,7 @@ impl StreamLog {
         Ok(names.iter().filter_map(|n| run_number(n)).collect())
     }
 
-    /// Removes the runs that `checkpoint` does not name.
+    /// Removes the runs that `checkpoint` does not refer to.
     pub(super) fn remove_runs(&self, checkpoint: &Checkpoint) -> io::Result<()> {
         let disk = self.context.disk.as_ref();
         let learnt = checkpoint.learnt.as_ref();

@@ -1,5 +1,7 @@
-//! Rebuilds missing indexes of sealed segments in the background, one at a time. An index is missing after an
-//! interrupted seal or if an earlier version wrote it. Damaged indexes are kept for inspection.
+//! Repairs segment indexes: rebuilds those of sealed segments in the background, one at a time. An index needs this
+//! after an interrupted seal, if an earlier version wrote it, or if its mapping became unreadable. Meanwhile the
+//! segment is read through offsets in memory, found by scanning its records. The new index replaces the file
+//! atomically, so a crash only repeats the work. An index file that fails its checksum is kept for inspection.
 
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use crate::segment::index;
 use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, map, write};
 
 impl StreamLog {
-    /// Lists the segments that need an index.
+    /// Queues the segments that need an index.
     pub(super) fn note_unindexed(&mut self, checkpoint: &Checkpoint) {
         let both = self.segments.iter().zip(&checkpoint.segments);
         let lacking = both.filter(|(segment, entry)| self.lacks_index(segment, entry));
@@ -17,7 +19,7 @@ impl StreamLog {
     }
 
     fn lacks_index(&self, segment: &Segment, entry: &SegmentEntry) -> bool {
-        // An incomplete segment gets no index, which would hide that the rest ever existed.
+        // A truncated segment gets no index, which would hide that the missing records ever existed.
         let is_whole = segment.data.end() >= entry.len && entry.len > RECORDS_AT;
         if !entry.sealed || segment.index.is_some() || segment.live() == 0 || !is_whole {
             return false;
@@ -58,7 +60,7 @@ impl StreamLog {
         }
     }
 
-    /// Has one missing index written, unless the worker is sealing a segment.
+    /// Queues the rebuild of one missing index, unless the worker is sealing a segment.
     pub(super) fn index_one(&mut self) {
         if !self.jobs.sealing.is_empty() {
             return;

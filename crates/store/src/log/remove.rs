@@ -44,8 +44,8 @@ impl StreamLog {
         if gone.subject.is_empty() && !seeded::has("damage-uncounted") {
             self.is_miscounted = true;
             if self.member.is_some() {
-                // From now on limits remove other messages than on other servers, so everything from the first message
-                // on must be copied again.
+                // From now on limits would evict different messages here than on other replicas, so everything from the
+                // first message on must be copied again.
                 self.lost.get_mut().insert(self.state.first_seq.previous(), 0);
             }
         } else if !gone.subject.is_empty() {
@@ -102,7 +102,8 @@ impl StreamLog {
         Some(gone)
     }
 
-    /// Size and details of a record in a segment, from the index if possible, without reading it.
+    /// Returns the size and details of a record in a segment, from the index if possible, which avoids reading the
+    /// record.
     fn leaving_segment(&self, n: usize, slot: usize) -> (u64, Leaving) {
         let segment = &self.segments[n];
         // The index has sizes as counted for file storage.
@@ -121,7 +122,7 @@ impl StreamLog {
         }
     }
 
-    /// Moves the first sequence to the next live message at or behind `from`.
+    /// Moves the first sequence to the next live message at or after `from`.
     pub(super) fn advance_first(&mut self, from: Seq) {
         match self.next_live(from) {
             Some(seq) => {
@@ -135,7 +136,8 @@ impl StreamLog {
         }
     }
 
-    /// Has a deleted record overwritten once a checkpoint records its deletion: until then a restart may read it.
+    /// Schedules a deleted record to be overwritten once a checkpoint records its deletion. Until then a restart may
+    /// read it.
     fn erase(&mut self, n: usize, slot: usize) {
         let segment = &self.segments[n];
         let (Some(at), Some(message)) = (segment.offset(slot), segment.view(slot)) else {

@@ -1,4 +1,15 @@
-//! Rewrites segments without their deleted messages, one at a time. The owner chooses; the worker writes.
+//! Compaction: rewrites sealed segments without their deleted messages, one at a time. The same job merges small
+//! compressed blocks, and encrypts segments from before the store had a key.
+//!
+//! 1. The owner picks a segment, and passes its data and a copy of its deleted set to the worker.
+//! 2. The worker writes the live records to a file of the next generation, syncs it, and writes its index. Every
+//!    sequence keeps its slot, and the owner keeps reading the old file.
+//! 3. The owner switches to the new file. Messages deleted in the meantime stay deleted, and their pending secure
+//!    erases are repeated for the new file.
+//! 4. The old files are removed once the next checkpoint, which refers to the new generation, is durable.
+//!
+//! A crash before that checkpoint leaves the old generation in use, and the new files are removed as strays after the
+//! stream is opened. A crash after it leaves the old files as strays instead.
 
 use std::io;
 use std::path::Path;
@@ -15,19 +26,19 @@ use crate::segment::write::{self, Sealed};
 use crate::segment::{HOLE, Offsets, RECORDS_AT, Segment, SegmentId, index};
 use crate::worker::Outcome;
 
-/// Part of a stream that deleted messages may take in its first segment.
+/// The first segment is not rewritten while its deleted bytes are less than the stream's size divided by this.
 const FRONT_SHARE: u64 = 4;
 
 /// A segment that is being rewritten.
 #[derive(Debug)]
 pub(super) struct Rewriting {
-    /// The segment as it was.
+    /// The segment before the rewrite.
     pub(super) old: SegmentId,
     new: SegmentId,
     outcome: Outcome<io::Result<Sealed>>,
 }
 
-/// Name of the segment that takes the place of `old`.
+/// Returns the id of the segment that replaces `old`.
 const fn rewritten(old: SegmentId) -> SegmentId {
     SegmentId {
         base: old.base,
@@ -36,7 +47,7 @@ const fn rewritten(old: SegmentId) -> SegmentId {
 }
 
 impl StreamLog {
-    /// Seals the last segment early if it is sparse and space is short: only sealed ones are rewritten.
+    /// Seals the last segment early if it is sparse and space is low, since only sealed segments are rewritten.
     pub(super) fn end_sparse_last(&mut self) {
         let is_sparse = |s: &Segment| s.len >= COMPACT_BYTES_MIN && s.live_bytes * COMPACT_SHARE < s.len;
         if self.context.journal.is_low()
@@ -47,8 +58,8 @@ impl StreamLog {
         }
     }
 
-    /// Whether `segment` is the first of a stream on disk, and its `dead` bytes are few beside the stream's. Limits and acks
-    /// remove messages from there, so its copy would be deleted soon.
+    /// Whether `segment` is the first of a file stream, and its `dead` bytes are few compared with the stream's size.
+    /// Limits and acks remove messages from the front, so a rewritten copy would soon be deleted.
     fn is_left_to_limits(&self, segment: &Segment, dead: u64) -> bool {
         self.storage == Storage::File
             && segment.base <= self.state.first_seq
@@ -73,7 +84,8 @@ impl StreamLog {
                 && s.end() <= self.tail_base
                 && (sparse || (sealing && !s.data.is_sealed()) || scattered())
                 && self.jobs.sealing.iter().all(|j| j.0.base != s.base)
-                // An interrupted rewrite may have left that name, and the next checkpoint would remove the new file.
+                // An interrupted rewrite may have left a file of that name, and the next checkpoint would then remove
+                // the new file.
                 && !self.is_garbage(rewritten(s.id()))
         };
         let Some(segment) = self.segments.iter().find(wanted) else {
@@ -136,7 +148,7 @@ impl StreamLog {
         segment.index = Some(sealed.index);
         segment.offsets = Offsets::Index;
         segment.len = sealed.len;
-        // The copy includes messages deleted meanwhile, so they are overwritten there too.
+        // The new file includes messages erased during the rewrite, so overwrite them there too.
         for (erase, slot) in copied {
             if let Some(at) = segment.offset(slot) {
                 self.jobs.erase.push(Erase {

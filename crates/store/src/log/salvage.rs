@@ -1,5 +1,13 @@
-//! Recovers messages from segments that no checkpoint names: after all checkpoints are lost, or when the journal lacks
-//! messages it should have. Files are removed only after the next checkpoint.
+//! Salvage: recovers messages from segment files that no checkpoint covers.
+//!
+//! - If all checkpoints are lost, the newest generation of each segment is scanned and used in place, up to where the
+//!   journal's entries take over. Deletions that only a checkpoint recorded are lost.
+//! - If the journal lacks entries, messages found in segment files fill the gaps, as substitute entries that are
+//!   replayed in order with the journal's. A missing sequence counts as deleted if a segment covers it, and as lost
+//!   otherwise.
+//!
+//! Files that supplied messages may hold their only copy. They are removed only after the next checkpoint, which
+//! becomes due at once, so a crash before it repeats the salvage.
 
 use std::io;
 use std::ops::Range;
@@ -17,23 +25,23 @@ use crate::segment::data::Data;
 use crate::segment::pool::Pool;
 use crate::segment::{HOLE, Offsets, Segment, SegmentId, parse_name, write};
 
-/// Sequences per recovered entry.
+/// Maximum number of sequences per substitute entry.
 const TAKE_MAX: u64 = 256;
-/// Length of open ranges, sequences, so that damage cannot make them endless.
+/// Maximum number of sequences in a gap, so that damage cannot make one endless.
 const REACH_MAX: u64 = 1 << 32;
 
-/// Segments that no checkpoint names, with the messages found in them.
+/// Segment files with messages that the checkpoint does not cover.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers(Vec<Segment>);
 
 impl Leftovers {
-    /// The sequence behind the last message.
+    /// Returns the sequence after the last message.
     pub(super) fn end(&self) -> Seq {
         self.0.iter().map(Segment::end).max().unwrap_or(Seq(1))
     }
 
-    /// Drops messages that were truncated: their segment had them when the checkpoint was made, but it does not count
-    /// them.
+    /// Drops truncated messages: those that were in the file when the checkpoint was made, but beyond the slots that it
+    /// lists.
     fn forget(&mut self, known: &SegmentEntry) {
         let Some(segment) = self.0.iter_mut().find(|s| s.id() == known.id()) else {
             return;
@@ -58,7 +66,7 @@ impl Leftovers {
             .count() as u64
     }
 
-    /// The messages of `seqs`. Missing ones are deleted if a segment covers them, else lost.
+    /// Returns the messages `seqs` as a batch. A missing one counts as deleted if a segment covers it, else as lost.
     pub(crate) fn batch(&self, seqs: Range<Seq>) -> Batch {
         let mut out = Vec::new();
         for seq in (seqs.start.0..seqs.end.0).map(Seq) {
@@ -80,7 +88,7 @@ impl Leftovers {
         Batch::read(out.into(), seqs.start, count)
     }
 
-    /// Entries with the messages of `seqs`, all at the index after `before`.
+    /// Returns substitute entries with the messages `seqs`, all at the index after `before`.
     fn entries(self: &Arc<Self>, seqs: &Range<Seq>, before: LogIndex) -> Vec<Waiting> {
         let index = LogIndex(before.0 + 1);
         let starts = (seqs.start.0..seqs.end.0).step_by(usize::try_from(TAKE_MAX).unwrap_or(1));
@@ -97,7 +105,7 @@ fn has(segment: &Segment, seq: Seq) -> bool {
         .is_some_and(|slot| segment.offset(slot).is_some())
 }
 
-/// Reads a segment file that has no checkpoint, from its first record to its last.
+/// Opens a segment file without a checkpoint entry, by scanning all its records.
 pub(crate) fn read_loose(
     disk: &dyn Disk,
     pool: &Arc<Pool>,
@@ -120,7 +128,7 @@ pub(crate) fn read_loose(
     Ok(segment)
 }
 
-/// Segments that have a file in `dir`, by sequence.
+/// Lists the segments that have a data file in `dir`, by sequence.
 pub(crate) fn segments_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<SegmentId>> {
     let mut found: Vec<_> = disk.list(dir)?.iter().filter_map(|n| parse_name(n)).collect();
     found.sort_unstable();
@@ -128,7 +136,7 @@ pub(crate) fn segments_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<Segment
 }
 
 impl StreamLog {
-    /// Uses the existing segments up to `end` when there is no checkpoint; the journal has everything later.
+    /// Adopts the existing segments up to `end` when there is no checkpoint; the journal has everything later.
     pub(super) fn salvage(&mut self, end: Seq) -> io::Result<()> {
         let (disk, pool) = (Arc::clone(&self.context.disk), Arc::clone(&self.context.pool));
         let found = segments_in(disk.as_ref(), &self.dir)?;
@@ -160,7 +168,7 @@ impl StreamLog {
     }
 
     /// Fills gaps between journal entries with messages from segments. With `to_end`, also adds messages after the last
-    /// entry. Files that no checkpoint names stay until the next checkpoint.
+    /// entry. If any were recovered, stray files stay until the next checkpoint.
     pub(super) fn fill_gaps(
         &mut self,
         entries: Vec<Waiting>,
@@ -216,7 +224,7 @@ impl StreamLog {
         Ok(out)
     }
 
-    /// Segment files with messages from `next` on.
+    /// Scans the segment files that may have messages from `next` on.
     pub(super) fn leftovers(&self, next: Seq) -> io::Result<Leftovers> {
         let (disk, pool) = (self.context.disk.as_ref(), &self.context.pool);
         let found = segments_in(disk, &self.dir)?;
@@ -228,7 +236,7 @@ impl StreamLog {
         read.collect::<io::Result<_>>().map(Leftovers)
     }
 
-    /// Schedules files that no checkpoint names for removal after the next one.
+    /// Schedules stray segment files for removal after the next checkpoint.
     fn keep_strays(&mut self, checkpoint: &Checkpoint) -> io::Result<()> {
         let strays = self.strays(checkpoint)?;
         let in_use = |s: &Segment| s.paths(&self.dir);

@@ -1,4 +1,4 @@
-//! Scans messages in order, span by span, in memory and mapped segments. Only caches change.
+//! Scans messages in order, span by span, in the tail and in mapped segments. Changes only caches.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use crate::segment::Segment;
 use crate::segment::cursor::{Cursor, Passing};
 use crate::segment::postings::Postings;
 
-/// Messages read without a match before the index is considered, since asking it costs more than a few reads.
+/// Non-matching messages read before the index is considered, since an index lookup costs more than a few reads.
 const MISSES: usize = if cfg!(test) { 2 } else { 16 };
-/// The index is asked after this many misses for each subject it must check.
+/// The index is used after this many misses for each subject that a lookup must visit.
 const MISSES_A_SUBJECT: usize = if cfg!(test) { 1 } else { 4 };
 
-/// Decides when a scan without matches should ask the index.
+/// Decides when a scan that finds no matches should switch to the index.
 struct Guide<'a> {
     span: &'a Span<'a>,
-    /// The span's index and the cost of asking it; `None` until first needed.
+    /// The span's index and the cost of a lookup; `None` until first needed.
     known: Option<Option<(Arc<Postings>, usize)>>,
 }
 
@@ -30,7 +30,7 @@ impl<'a> Guide<'a> {
         Self { span, known: None }
     }
 
-    /// Returns the index if asking it pays off after `misses` messages without a match.
+    /// Returns the index if a lookup is likely to be cheaper than reading on, after `misses` non-matching messages.
     fn asks(&mut self, log: &StreamLog, filter: &FilterSet, misses: usize) -> Option<Arc<Postings>> {
         if misses < MISSES || filter.is_all() {
             return None;
@@ -88,7 +88,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// The next live message; without content if it is damaged.
+    /// Returns the next live sequence and its message, which is `None` if it is damaged.
     fn step(&mut self, span: &Span<'_>) -> Option<(u64, Option<Passing<'_>>)> {
         match self {
             Self::Segment(cursor) => {
@@ -116,7 +116,7 @@ impl StreamLog {
         found
     }
 
-    /// Calls `each` with live messages that match `filter` from `from` on, in order, until it has enough.
+    /// Calls `each` with the live messages from `from` on that match `filter`, in order, until it breaks.
     pub(super) fn walk(
         &self,
         filter: &FilterSet,

@@ -1,10 +1,14 @@
-//! A stream as it was at one moment, for backups and new replicas that read all of it while it continues.
+//! Point-in-time snapshots of a stream, for backups and new replicas that read all of it while it keeps changing.
 //!
-//! A snapshot shares mapped segments, their indexes and records of the tail with the stream. None of these is changed
-//! in place (see [`Segment::pinned`]): deletes, rewrites and truncation affect only the stream's own view. Removed
-//! files keep their space on disk while they are mapped, until the last snapshot that reads them is dropped.
+//! A snapshot copies no message: it shares the mapped segments, their indexes and the tail's records with the stream.
+//! None of these is changed in place (see [`Segment::snapshot`]), so deletes, rewrites and truncation affect only the
+//! stream's own view. Removed files keep their disk space while they are mapped, until the last snapshot that reads
+//! them is dropped.
 //!
-//! Secure erase is the exception: erased messages disappear from snapshots too.
+//! Secure erase is the exception, since it overwrites bytes. The stream first adds the sequence to each snapshot's
+//! erased set, whose lock readers hold while they use a message, so erased messages disappear from snapshots too.
+//!
+//! A snapshot exists only in memory and writes nothing, so a crash leaves no trace of it.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -28,10 +32,10 @@ type Each<'a> = dyn FnMut(Seq, Result<Passing<'_>, LoadError>) -> ControlFlow<()
 /// Messages of a snapshot that were erased since.
 type Erased = RwLock<BTreeSet<Seq>>;
 
-/// A stream as it was when it was pinned, made by [`MsgStore::snapshot`](crate::MsgStore::snapshot).
+/// A point-in-time view of a stream, made by [`MsgStore::snapshot`](crate::MsgStore::snapshot).
 ///
-/// Later appends, deletes, purges, truncation and rewrites of the stream do not change it, nor does its removal; only
-/// messages that are securely erased disappear here as well. Dropping it frees the records and files it pins: some MiB
+/// Later appends, deletes, purges, truncation and rewrites of the stream do not change it, nor does deleting the
+/// stream. Only securely erased messages disappear from it. Dropping it frees the records and files it pins: a few MiB
 /// of memory, and the disk space of segments that the stream has removed since.
 #[derive(Debug)]
 pub struct Snapshot {
@@ -69,7 +73,7 @@ impl Pins {
         });
     }
 
-    /// Hides message `seq` in snapshots. To be called before its bytes are overwritten.
+    /// Hides message `seq` in all snapshots. Must be called before its bytes are overwritten.
     pub(super) fn erase(&self, seq: Seq) {
         for pin in self.0.iter().filter(|pin| seq <= pin.shared) {
             if let Some(erased) = pin.erased.upgrade() {
@@ -78,7 +82,7 @@ impl Pins {
         }
     }
 
-    /// Notes a truncation to `last`: later messages differ from those in snapshots.
+    /// Records a truncation to `last`: later sequences no longer refer to the same messages as in the snapshots.
     pub(super) fn truncate(&mut self, last: Seq) {
         self.0
             .iter_mut()
@@ -112,19 +116,19 @@ impl StreamLog {
 }
 
 impl Snapshot {
-    /// Index of the last entry it includes, as the owner said.
+    /// Index of the last entry included, as given by the owner.
     #[must_use]
     pub const fn applied(&self) -> LogIndex {
         self.applied
     }
 
-    /// The owner's state at that time.
+    /// The owner's state when the snapshot was taken.
     #[must_use]
     pub const fn owner_state(&self) -> &Bytes {
         &self.owner_state
     }
 
-    /// The label the stream had.
+    /// The stream's label when the snapshot was taken.
     #[must_use]
     pub const fn label(&self) -> &Bytes {
         &self.label
@@ -146,7 +150,7 @@ impl Snapshot {
     /// Reads a message.
     ///
     /// # Errors
-    /// [`LoadError`]; what was erased since is deleted.
+    /// [`LoadError`]. A message that was erased since the snapshot was taken counts as deleted.
     pub fn load(&self, seq: Seq) -> Result<Message, LoadError> {
         if seq < self.state.first_seq || seq > self.state.last_seq {
             return Err(LoadError::NotFound);
@@ -171,9 +175,9 @@ impl Snapshot {
         }
     }
 
-    /// Calls `each` with the messages from `from` on, in order, until it has enough. A damaged one comes as
-    /// [`LoadError::Lost`], and later ones follow. A secure erase waits while `each` runs, so `each` must not wait for
-    /// the stream's owner.
+    /// Calls `each` with the messages from `from` on, in order, until it breaks. A damaged message is passed as
+    /// [`LoadError::Lost`], and the scan continues. A secure erase blocks while `each` runs, so `each` must not wait
+    /// for the stream's owner.
     pub fn scan(&self, from: Seq, each: &mut Each<'_>) {
         let from = from.max(self.state.first_seq);
         let first = self.segments.partition_point(|s| s.end() <= from);
@@ -205,7 +209,7 @@ impl Snapshot {
         ControlFlow::Continue(())
     }
 
-    /// Passes a message to `each` unless it was erased. No erase happens meanwhile.
+    /// Passes a message to `each` unless it was erased. Blocks secure erases meanwhile.
     fn show(&self, seq: Seq, found: Result<Passing<'_>, LoadError>, each: &mut Each<'_>) -> ControlFlow<()> {
         let erased = self.erased.read_recursive();
         if erased.contains(&seq) {

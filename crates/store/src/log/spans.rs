@@ -1,5 +1,5 @@
-//! Divides a stream into spans with a subject index each. Sealed segments have an index file; other messages are in
-//! chunks, indexed in memory on demand while there is room.
+//! Divides a stream into spans that each have a subject index. Sealed segments have an index file. Other messages are
+//! grouped in chunks, which are indexed in memory on demand while the memory budget allows.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
@@ -16,7 +16,7 @@ use crate::segment::postings::{Gone, Postings, WHOLE};
 
 /// Sequences per chunk.
 const CHUNK: u64 = if cfg!(test) { 8 } else { 1024 };
-/// Memory of a chunk beside its index, bytes.
+/// Memory overhead of a chunk in addition to its index, bytes.
 const CHUNK_BYTES: usize = 2 * size_of::<Postings>();
 
 /// Indexes of chunks, by their numbers.
@@ -48,12 +48,12 @@ impl Chunks {
     }
 }
 
-/// Adjacent sequences that are read the same way.
+/// Consecutive sequences with the same storage and the same index.
 #[derive(Debug, Clone)]
 pub(super) struct Span<'a> {
     /// Sequences of the span; not empty.
     pub(super) seqs: Range<u64>,
-    /// Segment with its messages; `None` for the tail.
+    /// The segment that holds the messages; `None` for the tail.
     pub(super) segment: Option<&'a Segment>,
     /// Number of the chunk, unless the segment has an index.
     chunk: Option<u64>,
@@ -139,7 +139,7 @@ impl StreamLog {
         }
     }
 
-    /// The index of a span, which is made if need be. `None` if that is impossible.
+    /// Returns the span's index, building it if necessary; `None` if that is not possible.
     pub(super) fn postings(&self, span: &Span<'_>) -> Option<Arc<Postings>> {
         match span.chunk {
             Some(chunk) => self.chunk(chunk),
@@ -147,7 +147,7 @@ impl StreamLog {
         }
     }
 
-    /// Returns the index of a complete chunk, and makes it at the first call. It stays valid: readers skip messages
+    /// Returns the index of a complete chunk, building it on first use. It stays valid, since readers skip messages
     /// deleted later.
     fn chunk(&self, number: u64) -> Option<Arc<Postings>> {
         if let Some(there) = self.chunks.0.lock().by_number.get(&number) {
@@ -174,7 +174,8 @@ impl StreamLog {
         Some(postings)
     }
 
-    /// Drops indexes of chunks that are sealed or removed, and all that can be rebuilt when memory is short.
+    /// Drops the indexes of chunks that are sealed or removed. When over the memory budget, drops every index that can
+    /// be rebuilt or reloaded.
     pub(super) fn tend_chunks(&self) {
         let is_over = self.storage == Storage::File && self.share.is_over();
         if is_over {
@@ -217,7 +218,7 @@ impl StreamLog {
         postings.count(filter, &slots, gone)
     }
 
-    /// The same without an index, by reading the messages.
+    /// Counts the matching messages in `span` by reading them, when there is no index.
     fn count_read(&self, span: &Span<'_>, filter: &FilterSet) -> u64 {
         let (mut count, mut misses) = (0, 0);
         let _end = self.walk_span(span, filter, &mut misses, &mut |_| {

@@ -1,5 +1,5 @@
-//! The log's subject index, exact whatever happens to its files: where one does not verify, the messages are read, and the
-//! index is rebuilt from them.
+//! The stream's use of its subject index. Answers stay exact even if index files are damaged: lookups fall back to
+//! scanning messages, and the index is rebuilt from them.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -15,15 +15,15 @@ use crate::segment::postings::is_prefix;
 use crate::store::Context;
 use crate::subjects::{Damaged, RunFolder, SpillError, SubjectState, Subjects};
 
-/// Delay before a failed write is repeated, nanoseconds.
+/// Delay before a failed write is retried, nanoseconds.
 const RETRY_NS: i64 = 1_000_000_000;
-/// Messages between checks for the worker's results while a stream is opened.
+/// Messages between checks for the worker's results while the index is rebuilt.
 const LEARN_STEP: u64 = 4096;
 
 /// Memory of a TTL or a lost message, bytes: two numbers in a tree whose nodes are half full.
 const TIMED_BYTES: usize = 32;
 
-/// An empty subject index. That of a stream on disk spills to its folder when it needs much memory.
+/// Returns an empty subject index. For a file stream, it spills to the stream's folder when it needs too much memory.
 pub(super) fn no_subjects(context: &Context, dir: &Path, storage: Storage) -> Subjects {
     let folder = || {
         let (memory, vault) = (Arc::clone(&context.memory), context.pool.vault.clone());
@@ -52,7 +52,7 @@ impl StreamLog {
         })
     }
 
-    /// Counts the new message `seq`; returns the subject's state before.
+    /// Adds the new message `seq` to the index. Returns the subject's previous state.
     pub(super) fn add_to_subject(&mut self, subject: &[u8], seq: Seq) -> Option<SubjectState> {
         self.subjects.add(subject, seq).unwrap_or_else(|Damaged| {
             self.learn_again();
@@ -64,7 +64,7 @@ impl StreamLog {
         })
     }
 
-    /// Counts the removal of message `seq`, which is already gone.
+    /// Removes message `seq` from the index, after it was deleted from the stream.
     pub(super) fn take_from_subject(&mut self, subject: &[u8], seq: Seq) {
         if self.subjects.remove(subject, seq).is_err() {
             self.learn_again();
@@ -94,7 +94,7 @@ impl StreamLog {
         self.each_subject_behind(filter, b"", each);
     }
 
-    /// The same for subjects after `after`.
+    /// Calls `each` for every subject after `after` that matches `filter`, in order.
     pub(super) fn each_subject_behind(
         &mut self,
         filter: &Filter,
@@ -126,7 +126,7 @@ impl StreamLog {
         total
     }
 
-    /// The same if the index knows it without visiting every subject.
+    /// Returns the number of messages that match `filter`, if the index can tell without visiting every subject.
     pub(super) fn count_at_once(&mut self, filter: &Filter) -> Option<u64> {
         if filter.is_literal() {
             let state = self.subjects.get(filter.as_bytes()).ok()?;
@@ -197,7 +197,7 @@ impl StreamLog {
         self.subjects.is_being_written() && self.share.is_too_much(self.subjects.table_bytes())
     }
 
-    /// Has the subject table written to disk when it needs too much memory.
+    /// Starts writing the subject table to disk if it needs too much memory.
     pub(super) fn spill_subjects(&mut self) {
         let too_much = self.account();
         if too_much && self.subjects.may_freeze() && !self.context.journal.is_full() {
@@ -228,8 +228,8 @@ impl StreamLog {
         }
     }
 
-    /// Counts message `seq` while the stream is opened. The worker writes and merges runs meanwhile, and at most two
-    /// tables are in memory.
+    /// Indexes message `seq` during a rebuild. The worker writes and merges runs meanwhile, and at most two tables are
+    /// in memory.
     pub(super) fn learn_subject(&mut self, subject: &[u8], seq: Seq) -> Result<(), Damaged> {
         self.subjects.add(subject, seq)?;
         let too_much = self.account();

@@ -1,4 +1,4 @@
-//! Random command sequences on files and in memory against a plain map, with restarts in between.
+//! Model tests: random command sequences on file and memory streams against a plain map, with restarts in between.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -31,9 +31,9 @@ enum Step {
 const SUBJECTS: [&str; 5] = ["a.x", "a.y", "b.x", "b.y.z", "c"];
 const FILTERS: [&str; 7] = [">", "a.*", "b.>", "c", "*.x", "a.x", "nobody"];
 const SETS: [&[&str]; 3] = [&["a.*", "*.x"], &["c", "b.>", "b.x"], &["*", "a.y"]];
-/// So little that subjects go to disk at every opportunity.
+/// A memory budget so small that subjects spill to disk at every opportunity.
 const NO_ROOM: usize = 1;
-/// Enough for all that a test has.
+/// A memory budget that no test exceeds.
 const ROOM: usize = 64 * 1024 * 1024;
 
 fn step() -> impl Strategy<Value = Step> {
@@ -111,7 +111,7 @@ fn stream_options(storage: Storage) -> StreamOptions {
     }
 }
 
-/// Commands of the tests' own: what is not messages must be replayed as well.
+/// Encodes a step as a command, so that steps other than appends are replayed too.
 fn encode(step: &Step) -> Vec<u8> {
     format!("{step:?}").into_bytes()
 }
@@ -562,7 +562,7 @@ fn full_segments_are_sealed_rewritten_and_removed() {
     run.store.shutdown();
 }
 
-/// An entry with `count` messages of `size` bytes behind the last, applied. Returns its records.
+/// Appends and applies an entry with `count` messages of `size` bytes. Returns its records.
 fn append_large(run: &mut Run, count: u64, size: usize) -> Bytes {
     let mut batch = BatchBuilder::default();
     let first = run.log.state().last_seq.0 + 1;
@@ -713,7 +713,7 @@ fn a_place_that_is_filled_again_is_not_removed() {
     run.check();
 }
 
-/// Flips a bit at `at` of every run of subjects, from its end if that is below 0; how many there are.
+/// Flips a bit at offset `at` of every subject run; a negative offset counts from the end. Returns the number of runs.
 fn damage_runs(run: &Run, at: i64) -> usize {
     run.store.flush();
     let folder = run.path.join("streams/00000001");
@@ -756,14 +756,14 @@ fn subject_index_survives_damage() {
         run.maintain(&Step::Upkeep);
         damage_runs(&run, at);
         run.reopen();
-        // A block is not read before it is needed; what says where blocks are is.
+        // Opening reads the footers of runs, but blocks only on demand.
         let is_said = matches!(run.store.health(), Health::Damaged(texts) if texts.iter().any(|t| t.contains("is made anew")));
         assert_eq!(is_said, at < 0);
         run.check();
     }
 }
 
-/// A stream with the settings that it has by default.
+/// A stream with default settings.
 struct Plain {
     store: Store,
     group: Log,
@@ -786,7 +786,7 @@ impl Plain {
         }
     }
 
-    /// Applies messages with these payloads, each with a subject of its own if `distinct`.
+    /// Applies `count` messages of `size` bytes, each on its own subject if `distinct`.
     fn append(&mut self, count: u64, size: usize, distinct: bool) {
         let mut batch = BatchBuilder::default();
         let first = self.log.state().last_seq.0 + 1;
@@ -805,7 +805,7 @@ impl Plain {
         self.log.append(&Committed { index, body }, &mut Unheard);
     }
 
-    /// Has the disk lose a part of message 49.
+    /// Corrupts part of message 49 on disk.
     fn damage(&self) {
         let streams = self.folder.path().join("streams/00000001");
         let mut files = std::fs::read_dir(streams).unwrap().map(|e| e.unwrap().path());
@@ -814,7 +814,7 @@ impl Plain {
         std::os::unix::fs::FileExt::write_all_at(&file, &[0xa5; 64], 800_000).unwrap();
     }
 
-    /// MiB of messages that come behind a checkpoint until another is asked for.
+    /// Makes a checkpoint, and returns how many MiB are appended until the next one is requested.
     fn until_checkpoint(&mut self) -> u64 {
         self.log.checkpoint(self.group.last_index(), Bytes::new());
         self.store.flush();

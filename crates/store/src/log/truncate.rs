@@ -42,7 +42,8 @@ impl StreamLog {
         self.changed();
     }
 
-    /// Moves the whole tail into segments at once, in memory where the worker has not written it yet.
+    /// Moves the whole tail into segments at once. Records that the worker has not written yet are held in memory by
+    /// their segment.
     fn detach_tail(&mut self) {
         if self.tail.is_empty() {
             return;
@@ -65,13 +66,15 @@ impl StreamLog {
     }
 
     pub(super) fn apply_truncate(&mut self, last: Seq) {
-        // Also if nothing goes: a copy from another server begins here, and changes messages without an entry.
+        // Count it even if nothing is removed: a copy from another server starts here, and changes messages without a
+        // log entry.
         self.jobs.truncations += usize::from(self.member.is_some());
         if last >= self.last() {
             return;
         }
         while let Some(seq) = self.previous_live(self.last()).filter(|s| *s > last) {
-            // Rebuilt counts leave damaged messages out, yet a removal subtracts those that a segment's index describes.
+            // Rebuilt counts exclude damaged messages, but a removal still subtracts those that a segment's index
+            // describes.
             self.is_miscounted |= self.is_lost(seq) && !seeded::has("damage-uncounted");
             self.apply_remove(seq, false, &mut Unheard);
         }
@@ -130,8 +133,8 @@ impl StreamLog {
                 return;
             }
             if let Some(segment) = self.segments.pop_back().filter(|_| self.storage == Storage::File) {
-                // The next segment may have the same base. Its name must differ from files to be removed and from those
-                // of an interrupted rewrite.
+                // The next segment may have the same base. Its name must differ from those of files scheduled for
+                // removal, and of an interrupted rewrite.
                 self.generation = self.generation.max(segment.generation + 2);
                 self.jobs.garbage.extend(segment.paths(&self.dir));
             }

@@ -4,11 +4,11 @@ use super::{CHECKPOINT_AGE_NS, CHECKPOINT_BYTES, DRAIN_BYTES, DRAIN_IDLE_NS, Sto
 use crate::ids::LogIndex;
 use crate::traits::Upkeep;
 
-/// Marks a change whose time upkeep has not recorded yet.
+/// Placeholder for the time of a change, until upkeep records it.
 const UNSEEN: i64 = 0;
-/// Entries after the last checkpoint that a start replays in negligible time.
+/// Number of entries after the last checkpoint that a start replays in negligible time.
 const REPLAY_ENTRIES: u64 = 1024;
-/// Their size, bytes.
+/// Size of the entries that a start replays in negligible time, bytes.
 const REPLAY_BYTES: u64 = 256 * 1024;
 
 impl StreamLog {
@@ -17,7 +17,7 @@ impl StreamLog {
             self.dirty_since_ns = Some(now_ns);
         }
         self.collect(now_ns);
-        // Before more is written: with messages in each round it would never come to the segment that grows.
+        // Verify before draining more. Otherwise, under constant traffic, the growing segment would never be checked.
         self.verify_some(now_ns);
         let idle = now_ns.saturating_sub(self.last_append_ns) > DRAIN_IDLE_NS;
         let holds_back = self.holds_back();
@@ -56,14 +56,14 @@ impl StreamLog {
         }
     }
 
-    /// Whether to leave the reserved space of a full disk to other streams, because a checkpoint of this one would use
-    /// more than it frees. The journal has the tail as well.
+    /// Whether to leave the reserve of a full disk to other streams, because a checkpoint of this stream would use more
+    /// space than it frees. The journal has the tail as well.
     pub(super) fn holds_back(&self) -> bool {
         let lets_go = self.jobs.removed || !self.jobs.garbage.is_empty();
         !lets_go && self.uncopied.bytes() >= DRAIN_BYTES && self.context.journal.is_out_of_space()
     }
 
-    /// Notes a change since the last checkpoint. Upkeep records its time, unless a message has one.
+    /// Records a change since the last checkpoint. Upkeep fills in the time, unless an appended message already set it.
     pub(super) fn changed(&mut self) {
         self.dirty_since_ns.get_or_insert(UNSEEN);
     }
@@ -73,12 +73,12 @@ impl StreamLog {
         self.tail.len() > self.tail_placed
     }
 
-    /// Whether the tail has messages that are copied when the stream is idle.
+    /// Whether the tail has messages to drain once the stream is idle.
     fn is_left_in_tail(&self) -> bool {
         self.storage == Storage::File && self.uncopied.bytes() > 0 && self.has_unplaced()
     }
 
-    /// Whether deleted messages wait for a checkpoint to be overwritten.
+    /// Whether erased messages are waiting for a checkpoint before they can be overwritten.
     fn wants_erasure(&self) -> bool {
         !self.jobs.erase.is_empty() || (!self.jobs.scrub.is_empty() && self.jobs.scrubbing.is_none())
     }

@@ -1,5 +1,5 @@
-//! Verifies every record after a stream is opened, and again each day, since disks lose data that nobody reads. The
-//! worker checks one segment at a time.
+//! Background scrubbing: verifies every record after a stream is opened and then daily, since disks lose data that
+//! nobody reads. The worker checks one segment at a time. Damaged messages are reported and marked as lost.
 
 use super::{Storage, StreamLog, VERIFY_AGAIN_NS};
 use crate::ids::Seq;
@@ -10,7 +10,7 @@ use crate::worker::Outcome;
 use std::io;
 use std::sync::Arc;
 
-/// Slots that are damaged.
+/// Result of verifying a segment: its damaged slots.
 type Found = Outcome<io::Result<Vec<usize>>>;
 
 /// Progress of the verification.
@@ -52,7 +52,7 @@ impl Verify {
 }
 
 impl StreamLog {
-    /// Takes the worker's result for one segment, and gives it the next.
+    /// Collects the worker's result for one segment, and submits the next.
     pub(super) fn verify_some(&mut self, now_ns: i64) {
         if self.storage == Storage::Memory {
             return;
@@ -61,7 +61,7 @@ impl StreamLog {
             // The stream is new, or was read completely when it was opened.
             self.verify.done_ns = now_ns;
         }
-        // A clock that was set back must not postpone it forever.
+        // A clock that was set back must not postpone verification forever.
         let since = now_ns.saturating_sub(self.verify.done_ns);
         if self.verify.left.is_none() && !(0..VERIFY_AGAIN_NS).contains(&since) {
             self.verify.left = Some((Seq(1), self.last()));
@@ -91,7 +91,7 @@ impl StreamLog {
             None => {
                 (self.verify.left, self.verify.done_ns) = (None, now_ns);
                 if std::mem::take(&mut self.verify.found) {
-                    // The subject index counts messages that are lost.
+                    // The subject index still counts the lost messages.
                     self.learn_again();
                 }
             }
@@ -143,7 +143,7 @@ impl StreamLog {
     }
 }
 
-/// Live slots whose records do not verify.
+/// Returns the live slots whose records fail verification.
 pub(super) fn damaged(segment: &Segment) -> Vec<usize> {
     let (mut cursor, mut damaged) = (Cursor::whole(segment), Vec::new());
     while let Some((slot, found)) = cursor.step() {

@@ -1,4 +1,4 @@
-//! State of a replica's log, shared by its owner, the journal's thread, and checkpoints.
+//! State of a replica's raft log, shared by its owner, the journal's writer, and checkpoint jobs.
 
 use std::io;
 use std::ops::Range;
@@ -18,24 +18,24 @@ use crate::journal::{AppendError, Completion, Journal, Pending};
 
 #[derive(Debug)]
 struct State {
-    /// Empty if there is none.
+    /// The encoded vote; empty if there is none.
     vote: Bytes,
     slots: Slots,
-    /// Last entry in a durable checkpoint.
+    /// Last entry covered by a durable checkpoint.
     saved: LogIndex,
-    /// Last entry that the owner no longer needs.
+    /// Last entry that the owner has asked to purge.
     unwanted: LogIndex,
 }
 
-/// Journal entries of a replica.
+/// A replica's log as recovered from the journal.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    /// Newest head, if there is one.
+    /// Latest hard state, if there is one.
     pub(crate) head: Option<part::ReplicaHead>,
     /// Whether the entries are those of a stream that was not replicated before.
     pub(crate) was_alone: bool,
     pub(crate) entries: Vec<Waiting>,
-    /// Whether some of them are damaged.
+    /// Whether some of the entries are damaged.
     pub(crate) is_damaged: bool,
     /// Whether segments stand in for the lost checkpoint.
     pub(crate) is_rebuilt: bool,
@@ -49,10 +49,10 @@ pub(crate) struct Log {
     state: Mutex<State>,
 }
 
-/// Result of an append; a refused one comes back with its completion.
+/// Result of queueing a frame. A rejected frame returns its completion.
 type Refused = Result<(), (Completion, AppendError)>;
 
-/// Completes refused entries. The log must not be locked.
+/// Completes rejected frames with their error. The log must not be locked.
 fn tell(refused: Vec<Refused>) {
     for (done, why) in refused.into_iter().filter_map(Result::err) {
         done(Err(why));
@@ -182,7 +182,8 @@ impl Log {
         })
     }
 
-    /// Writes a head: the vote and the start of the log. The locked state keeps heads and entries in order.
+    /// Queues a hard state frame: the vote and the start of the log. Holding the state's lock keeps it in order with
+    /// the entries.
     fn head(self: &Arc<Self>, journal: &Journal, state: &MutexGuard<'_, State>, done: Completion) -> Refused {
         let restarts = state.slots.is_empty();
         let since = state.slots.since(journal.synced());
@@ -191,7 +192,7 @@ impl Log {
         self.send(journal, state.slots.purged, role, vote, done)
     }
 
-    /// Tells the journal that the group is a replica from now on.
+    /// Registers the group with the journal as a replica, by writing its first hard state.
     pub(crate) fn join(self: &Arc<Self>, journal: &Journal) {
         let state = self.state.lock();
         let told = self.head(journal, &state, Box::new(|_| ()));
@@ -217,7 +218,7 @@ impl Log {
             told.push(self.send(journal, at, role, body, waits));
         }
         if let Some(done) = done {
-            // Nothing to append, but everything before is durable when `done` is called.
+            // Nothing to append. Write a hard state, so that everything earlier is durable when `done` is called.
             told.push(self.head(journal, &state, done));
         }
         drop(state);
@@ -247,7 +248,7 @@ impl Log {
         self.purge_saved(journal, state);
     }
 
-    /// Notes a durable checkpoint at `applied`.
+    /// Records a durable checkpoint at `applied`, and purges what was waiting for it.
     pub(crate) fn save(self: &Arc<Self>, journal: &Journal, applied: LogIndex) {
         let mut state = self.state.lock();
         state.saved = state.saved.max(applied);
@@ -279,7 +280,7 @@ impl Log {
         plan.into_iter().map(|(at, piece)| piece.read(at)).collect()
     }
 
-    /// Notes that the journal has written `frame` at `spot`.
+    /// Records that the journal has written `frame` at `location`.
     pub(crate) fn written(&self, frame: &Frame, spot: EntryLocation) {
         self.state.lock().slots.written(frame, spot);
     }

@@ -1,6 +1,6 @@
-//! The log of a replica: entries with terms and indexes from the group's leader, a vote, and a start that moves when
-//! entries are purged. Everything goes through the store's journal in order, so that a vote never overtakes earlier
-//! entries. Knows no elections.
+//! The raft log of a replica: entries with the leader's terms and indexes, a vote, and a start that advances when
+//! entries are purged. Everything goes through the store's journal in order, so a vote never overtakes earlier entries.
+//! Knows nothing of elections.
 
 mod log;
 mod slots;
@@ -25,7 +25,7 @@ pub(crate) use slots::{EntryLocation, EntryMemory, Stored};
 /// Position of an entry in a replicated log. Logs with the same entry at a position have the same entries before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogId {
-    /// Term of the leader that made the entry.
+    /// Term of the leader that created the entry.
     pub term: u64,
     /// Index; the first is 1.
     pub index: LogIndex,
@@ -42,7 +42,7 @@ impl fmt::Display for LogId {
 pub enum LogBody {
     /// An entry for the group's owner.
     Entry(EntryBody),
-    /// An entry of the replication itself, in its own encoding.
+    /// An entry of the replication protocol itself, in that protocol's encoding.
     Own(Bytes),
 }
 
@@ -66,13 +66,13 @@ impl LogBody {
 /// An entry of a replicated log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRecord {
-    /// Its position.
+    /// Term and index of the entry.
     pub at: LogId,
-    /// Its content.
+    /// Content of the entry.
     pub body: LogBody,
 }
 
-/// The log of a replica.
+/// The raft log of a replica.
 #[derive(Debug)]
 pub struct MemberLog {
     context: Arc<Context>,
@@ -101,27 +101,27 @@ impl MemberLog {
         &self.log
     }
 
-    /// The group's number.
+    /// The group's id.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.log.id
     }
 
-    /// The owner's state at the checkpoint it was opened from.
+    /// The index and owner's state of the checkpoint that the group was opened from.
     #[must_use]
     pub const fn checkpoint(&self) -> Option<&(LogIndex, Bytes)> {
         self.checkpoint.as_ref()
     }
 
-    /// Lost data that the group's other members may rely on: entries or the vote. The caller then [starts a new
-    /// log](Self::renew).
+    /// Describes the loss, if entries or a vote that other members may rely on are lost. The caller must then [start a
+    /// new log](Self::renew).
     #[must_use]
     pub fn damage(&self) -> Option<&'static str> {
         self.log.damage()
     }
 
-    /// Restarts a damaged log after the durable checkpoint, with this vote. With `keeps_entries`, contiguous entries
-    /// stay: for a group without other members.
+    /// Restarts a damaged log after the durable checkpoint, with this vote. With `keeps_entries`, the contiguous
+    /// entries are kept, which is meant for a group without other members.
     ///
     /// # Errors
     /// When an entry cannot be read.
@@ -147,10 +147,11 @@ impl MemberLog {
         self.log.last()
     }
 
-    /// Appends contiguous entries. Each replaces all entries from its index on. They can be read when this returns.
-    /// `done` is called once all of them are durable, or have failed, in the order of calls, including votes.
+    /// Appends contiguous entries, replacing any entries from the first index on. They can be read as soon as this
+    /// returns. `done` is called once all of them are durable or have failed. Completions run in the order of the
+    /// calls, including those of votes.
     ///
-    /// On a full disk they wait for space, since a log has no gaps.
+    /// On a full disk the entries wait for space, since a raft log cannot have gaps.
     pub fn append(&self, records: Vec<LogRecord>, done: Completion) {
         self.log.append(&self.context.journal, records, done);
     }
@@ -160,17 +161,17 @@ impl MemberLog {
         self.log.keep_vote(&self.context.journal, vote, done);
     }
 
-    /// Drops the entries from `from` on, in memory: after a crash they may be back.
+    /// Truncates the log from `from` on, in memory only: the entries may reappear after a crash.
     pub fn cut(&self, from: LogIndex) {
         self.log.cut(from);
     }
 
-    /// Drops the entries up to `upto` once a durable checkpoint covers them.
+    /// Purges the entries up to `upto`, as soon as a durable checkpoint covers them.
     pub fn purge(&self, upto: LogId) {
         self.log.purge(&self.context.journal, upto.index);
     }
 
-    /// Drops all entries: a durable checkpoint is at `at`, and the log continues after it.
+    /// Drops all entries, and continues the log after `at`, where there must be a durable checkpoint.
     pub fn restart(&self, at: LogId) {
         self.log.restart(&self.context.journal, at);
     }
@@ -184,7 +185,7 @@ impl MemberLog {
         self.log.read(range, max_bytes)
     }
 
-    /// Last entry in a durable checkpoint.
+    /// Last entry covered by a durable checkpoint.
     #[must_use]
     pub fn saved(&self) -> LogIndex {
         self.log.saved()
@@ -206,7 +207,7 @@ impl MemberLog {
         });
     }
 
-    /// Whether old journal files can be freed only after the group saves its state and purges its log.
+    /// Whether the group pins old journal files, which can be freed only after it saves its state and purges its log.
     #[must_use]
     pub fn is_pinning(&self) -> bool {
         self.context.journal.is_pinning(self.log.id)
@@ -218,7 +219,7 @@ impl MemberLog {
         self.context.journal.queued_bytes() > self.context.queue_bytes_max
     }
 
-    /// Why the journal accepts nothing more, if it does not. The last entries may then be in memory only.
+    /// Returns why the journal is poisoned, if it is. The last entries may then exist in memory only.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.context.journal.poison()
@@ -230,7 +231,7 @@ impl MemberLog {
         self.context.journal.is_full()
     }
 
-    /// Releases all journal entries of the group, which was deleted.
+    /// Releases all journal entries of the group after it was deleted.
     pub fn release(&self) {
         self.context.journal.release(self.log.id, None);
     }

@@ -1,5 +1,5 @@
-//! Index of a replica's log in memory: the location of every entry in the journal, and the newest entries themselves.
-//! Writes nothing.
+//! In-memory index of a replica's log: the journal location of every entry, and a cache of the newest entries. Writes
+//! nothing.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,13 +14,13 @@ use crate::journal::frame::{Frame, Kind};
 use crate::journal::source::Source;
 use crate::journal::waiting::Waiting;
 
-/// Most bytes of entries that one log keeps in memory,
+/// Maximum bytes of entries that one log caches.
 const KEPT_BYTES: usize = 4 << 20;
-/// and when all logs together exceed this many,
+/// Total cached bytes of all logs above which each is limited to [`CACHE_BYTES_MIN`].
 const ALL_KEPT_BYTES: usize = 128 << 20;
-/// no more than this each.
+/// Cache limit of one log while the total is exceeded, bytes.
 const KEPT_BYTES_MIN: usize = 64 << 10;
-/// Attempts to read an entry that was intact before, since devices fail now and then.
+/// Attempts to read an entry that was intact before, since devices have intermittent errors.
 const READS: usize = 3;
 
 /// Location of an entry in the journal.
@@ -48,10 +48,10 @@ pub(crate) struct EntryMemory(Arc<AtomicUsize>);
 #[derive(Debug)]
 struct Slot {
     term: u64,
-    /// Number of its frame, once it is written.
+    /// LSN of the entry's frame, once it is written.
     lsn: Option<u64>,
     spot: Option<EntryLocation>,
-    /// Its content, if it is among the newest or cannot be read again.
+    /// The entry's content, if it is cached or cannot be read back from the journal.
     body: Option<LogBody>,
 }
 
@@ -60,11 +60,11 @@ struct Slot {
 pub(super) struct Slots {
     pub(super) purged: LogId,
     slots: VecDeque<Slot>,
-    /// Slots before this one have no content in memory.
+    /// Position of the first slot that may be evicted next.
     kept_from: usize,
     bytes: usize,
     all: EntryMemory,
-    /// Number of the last frame written for the group.
+    /// LSN of the last frame written for the group.
     last_lsn: u64,
     /// Whether recovery found a gap before the last entry.
     pub(super) has_gap: bool,
@@ -78,7 +78,7 @@ fn body_of(kind: Kind, body: EntryBody) -> LogBody {
 }
 
 impl EntryLocation {
-    /// The entry, read from its file.
+    /// Reads the entry from its file.
     fn read(&self) -> Option<LogBody> {
         let (frame, body) = (0..READS).find_map(|_| self.source.frame(self.lsn, self.at, self.len))?;
         Some(body_of(frame.kind, frame.entry(body)?))
@@ -148,7 +148,7 @@ impl Slots {
         self.trim();
     }
 
-    /// Drops the content of older entries that can be read from the journal.
+    /// Evicts the content of older entries that can be read back from the journal.
     fn trim(&mut self) {
         let crowded = self.all.0.load(Ordering::Relaxed) > ALL_KEPT_BYTES;
         let max = if crowded { KEPT_BYTES_MIN } else { KEPT_BYTES };
@@ -179,7 +179,7 @@ impl Slots {
         self.kept_from = self.kept_from.min(self.slots.len());
     }
 
-    /// Drops the entries up to `upto`, which is one of them.
+    /// Drops the entries up to and including `upto`, which must be in the log.
     pub(super) fn purge(&mut self, upto: LogIndex) {
         let Some(term) = self.term(upto) else { return };
         let place = self.place(upto.next());
@@ -195,7 +195,7 @@ impl Slots {
         self.purged = at;
     }
 
-    /// Records that `frame` was written at `spot`.
+    /// Records that `frame` was written at `location`.
     pub(super) fn written(&mut self, frame: &Frame, spot: EntryLocation) {
         self.last_lsn = frame.lsn;
         if frame.kind == Kind::Head {
@@ -204,16 +204,17 @@ impl Slots {
         let place = frame.index.0.checked_sub(self.first().0);
         let place = place.and_then(|place| usize::try_from(place).ok());
         let slot = place.and_then(|place| self.slots.get_mut(place));
-        // The entry may have been cut meanwhile, and replaced by another.
+        // The entry may have been truncated in the meantime, and replaced by another.
         if let Some(slot) = slot.filter(|slot| slot.term == frame.term) {
             slot.lsn = Some(frame.lsn);
             slot.spot = Some(spot);
         }
     }
 
-    /// Last frame that the group no longer needs, at most `synced`, since later ones may get other numbers.
+    /// Returns the last LSN that the group no longer needs. It is at most `synced`, since unsynced frames may be
+    /// rewritten under other LSNs.
     pub(super) fn since(&self, synced: u64) -> u64 {
-        // No entry after an unwritten one is written.
+        // Entries are written in order, so none after an unwritten entry has an LSN.
         let first = self.slots.iter().find_map(|slot| slot.lsn);
         first.map_or(self.last_lsn, |lsn| lsn - 1).min(synced)
     }

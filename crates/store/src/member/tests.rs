@@ -1,4 +1,4 @@
-//! The rules of a member's log against a simple model, on a simulated disk with power cuts.
+//! Tests of a replica's log against a simple model, on a simulated disk with power cuts.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -31,7 +31,7 @@ fn at(term: u64, index: u64) -> LogId {
     }
 }
 
-/// An entry that no other is like: of messages, a command, or the replication's own.
+/// Returns a unique entry: messages, a command, or an entry of raft itself.
 fn record(at: LogId, size: usize) -> LogRecord {
     let text = format!("{at} {}", "x".repeat(size));
     let body = match at.index.0 % 3 {
@@ -51,7 +51,7 @@ fn record(at: LogId, size: usize) -> LogRecord {
     LogRecord { at, body }
 }
 
-/// Writes, one frame each.
+/// A change to the log, which takes one frame.
 #[derive(Debug, Clone)]
 enum Write {
     Entry(LogRecord),
@@ -103,7 +103,7 @@ impl Image {
     }
 }
 
-/// One member's log beside what it should be.
+/// One replica's log and its model.
 struct Member {
     id: GroupId,
     log: MemberLog,
@@ -198,7 +198,7 @@ impl Member {
     /// Checks the log after a power cut: every entry reported as durable is there, and none that was never written.
     fn check(&self, found: &Image) {
         let durable = self.durable.load(Ordering::Relaxed);
-        // Entries that were cut may be back.
+        // Truncated entries may have reappeared.
         let (mut most, mut least) = (self.base.clone(), self.base.clone());
         let fits = |most: &Image, least: &Image| {
             let heads = |image: &Image| (image.vote.clone(), image.purged);
@@ -236,7 +236,7 @@ enum Step {
         keeps: u64,
     },
     Restart(u64),
-    /// The journal writes what waits.
+    /// The journal writes its queued entries.
     Write,
     PowerCut(u64),
 }
@@ -258,13 +258,13 @@ fn run(steps: &[(u32, Step)]) {
     let mut disk = SimDisk::default();
     let mut store = open(&disk);
     let mut members = [1, 2].map(|id| Member::open(&store, id));
-    // From here on the journal knows them.
+    // Write the first hard states, which register the replicas.
     store.step();
     for (id, step) in steps {
         match step {
             Step::Write => store.step(),
             Step::PowerCut(seed) => {
-                // Somewhere in the midst of a round, of which nobody hears.
+                // Crash in the middle of a round, and ignore that round's completions.
                 let told = members.each_ref().map(|m| m.durable.load(Ordering::Relaxed));
                 let before = disk.operations();
                 store.step();

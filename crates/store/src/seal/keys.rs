@@ -1,5 +1,5 @@
-//! The file that holds the store's key, encrypted with the operator's. Kept twice; both copies are on disk before anything
-//! is written with the key. To change the operator's key, or the cipher, only this file is written again.
+//! The `KEYS` file, which holds the store's key, encrypted with the operator's key. It is stored twice, and both copies
+//! are durable before anything is encrypted. Changing the operator's key or the cipher rewrites only this file.
 
 use std::io;
 use std::path::Path;
@@ -21,7 +21,7 @@ const SALT_BYTES: usize = 32;
 /// The store's key.
 type Secret = Zeroizing<[u8; KEY_BYTES]>;
 
-/// Salt, cipher, the store's key sealed.
+/// Encodes the file: salt, cipher, and the store's key encrypted with `key`.
 fn encode(secret: &[u8; KEY_BYTES], key: &Key, cipher: Cipher) -> io::Result<Vec<u8>> {
     let salt: [u8; SALT_BYTES] = random()?;
     let mut out = salt.to_vec();
@@ -65,7 +65,7 @@ fn refuse(kind: io::ErrorKind, text: &str) -> io::Error {
     io::Error::new(kind, text)
 }
 
-/// The copies that are there, as they are.
+/// Names and raw contents of the copies that exist.
 struct Found(Vec<(&'static str, Vec<u8>)>);
 
 impl Found {
@@ -85,7 +85,7 @@ impl Found {
         self.0.iter().map(|(_, file)| decode(file))
     }
 
-    /// The store's key; `None` for a store that is not encrypted.
+    /// Decrypts the store's key. Returns `None` for a store that is not encrypted.
     fn unlock(&self, encryption: Option<&Encryption>) -> io::Result<Option<Secret>> {
         if self.0.is_empty() {
             return Ok(None);
@@ -108,7 +108,7 @@ impl Found {
         Err(refuse(io::ErrorKind::PermissionDenied, text))
     }
 
-    /// Whether both copies are as `encryption` wants them.
+    /// Whether both copies are intact and use the current key and cipher of `encryption`.
     fn is_settled(&self, encryption: &Encryption) -> bool {
         let settled = |c: Copy<'_>| {
             let right = matches!(c, Copy::Intact(_, cipher, _) if cipher == encryption.cipher);
@@ -118,11 +118,11 @@ impl Found {
     }
 }
 
-/// Opens the vault of the store in `root`, or makes a new one; `None` for a store that is not encrypted. Changes nothing unless
-/// the key is right.
+/// Opens the vault of the store in `root`, or creates one. Returns `None` for a store that is not encrypted. Changes
+/// nothing unless the key is correct.
 ///
 /// # Errors
-/// When there is an encrypted store and the keys do not open it, and as the disk says.
+/// When the store is encrypted and no configured key decrypts it, and on an I/O error.
 pub(crate) fn open(
     disk: &dyn Disk,
     root: &Path,
@@ -156,7 +156,7 @@ pub(crate) fn open(
     Ok(Some(Vault::new(secret, encryption.cipher)))
 }
 
-/// The same, changing nothing.
+/// Like [`open`], but never writes.
 ///
 /// # Errors
 /// As [`open`].
@@ -173,7 +173,7 @@ pub(crate) fn look(
 /// Whether a copy of the file exists, whatever its content.
 ///
 /// # Errors
-/// As the disk says.
+/// On an I/O error.
 pub(crate) fn exist(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
     Found::read(disk, root).map(|found| !found.0.is_empty())
 }

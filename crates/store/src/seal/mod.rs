@@ -1,11 +1,11 @@
-//! Encryption of what the store writes. The operator's key opens the store's own key (`keys`), and from that every file
-//! gets a key of its own (`vault`): changing the operator's key rewrites one small file and nothing else.
+//! Encryption at rest. The operator's key decrypts the store's key (`keys`), from which each file's key is derived
+//! (`vault`). Changing the operator's key therefore rewrites only the `KEYS` file.
 //!
-//! Whoever writes files of its own into a store calls [`Vault::begin`] for each new file, puts the [`FileKey`] where it
-//! will be found again in the clear, and passes every piece (a block of a few kilobytes, say) through [`Sealer::seal`] with
-//! the piece's place as `place`: it opens there and nowhere else, with the sealer that [`Vault::open`] makes from the
-//! [`FileKey`]. Small files that are written at once go through [`seal_file`] and [`unseal_file`]. Without a key the vault
-//! is `None`, and the same two functions write what they are given.
+//! To encrypt a new file, call [`Vault::new_file_key`], store the [`FileKey`] in the clear, and pass each unit (such as
+//! a block of a few kilobytes) through [`Sealer::seal`] with its position as associated data. The unit then decrypts
+//! only at that position, with the sealer that [`Vault::open`] derives from the [`FileKey`]. Small files that are
+//! written in one piece use [`encode_file`] and [`decode_file`]. Without a key the vault is `None`, and those two
+//! functions only add and check the envelope.
 
 mod keys;
 mod vault;
@@ -52,12 +52,12 @@ impl Cipher {
     }
 }
 
-/// The operator's key: a text of any length. Wiped from memory when dropped, never shown.
+/// The operator's key: a text of any length. Zeroed when dropped, and never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key(Zeroizing<Vec<u8>>);
 
 impl Key {
-    /// The key whose text this is.
+    /// Creates a key from its text.
     #[must_use]
     pub fn new(text: &str) -> Self {
         Self(Zeroizing::new(text.as_bytes().to_vec()))
@@ -77,15 +77,16 @@ impl fmt::Debug for Key {
 /// Settings of encryption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encryption {
-    /// Opens the store, or will from now on.
+    /// The current key, or the new key during a rotation.
     pub key: Key,
-    /// Opened it until now, when the key is being changed.
+    /// The old key, during a rotation.
     pub previous: Option<Key>,
     /// The cipher for new files.
     pub cipher: Cipher,
 }
 
-/// Purpose of a file, by its place: its folder and its name without ending. Copies of one file are the same.
+/// Returns a file's purpose for key derivation: its magic, its folder's name, and its name without extension. Both
+/// copies of a file have the same purpose.
 pub(crate) fn purpose(magic: [u8; 8], path: &Path) -> Vec<u8> {
     let folder = path.parent().and_then(Path::file_name).unwrap_or_default();
     let name = path.file_stem().unwrap_or_default();
@@ -98,10 +99,10 @@ pub(crate) fn purpose(magic: [u8; 8], path: &Path) -> Vec<u8> {
     parts.concat()
 }
 
-/// The small file at `path` with `content`, encrypted if there is a vault. It opens at that path only.
+/// Encodes `content` as the small file at `path`. With a vault it is encrypted, and decrypts only at that path.
 ///
 /// # Errors
-/// When the system gives no random numbers.
+/// When the system's random number generator fails.
 pub(crate) fn seal_file(
     vault: Option<&Vault>,
     magic: [u8; 8],
@@ -117,8 +118,8 @@ pub(crate) fn seal_file(
     Ok(codec::seal(SEALED_MAGIC, &out))
 }
 
-/// The content of the small file at `path`, if it is intact and belongs at that path. An unencrypted file can be read with
-/// a vault too, and is not copied.
+/// Returns the content of the small file at `path`, if it is intact and belongs at that path. An unencrypted file is
+/// accepted even with a vault, and is not copied.
 pub(crate) fn unseal_file(vault: Option<&Vault>, magic: [u8; 8], path: &Path, file: &Bytes) -> Option<Bytes> {
     if let Some(content) = codec::unseal(magic, file) {
         return Some(file.slice_ref(content));
@@ -128,10 +129,10 @@ pub(crate) fn unseal_file(vault: Option<&Vault>, magic: [u8; 8], path: &Path, fi
     sealer.open(&[], sealed).map(Bytes::from)
 }
 
-/// Fails if an intact small file at `path`, which should begin with `magic`, is of a format that this build does not know.
+/// Checks that the small file at `path`, which should start with `magic`, is not from an unknown version.
 ///
 /// # Errors
-/// If so.
+/// If the file is intact but has a format that this build does not know.
 pub(crate) fn refuse_unknown(magic: [u8; 8], path: &Path, file: &[u8]) -> io::Result<()> {
     let unknown = codec::unknown_magic(&[magic, SEALED_MAGIC], file);
     unknown.map_or(Ok(()), |found| Err(codec::unknown_format(path, found)))

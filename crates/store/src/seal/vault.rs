@@ -1,9 +1,9 @@
-//! The store's key, and what it makes for each file: a key that is used for that file only.
+//! The store's key, and the per-file keys derived from it.
 //!
-//! A file's key is derived from the store's key, a random salt kept in the file, and the file's purpose. Each piece carries
-//! the number it was encrypted with. The writer that created the file counts these numbers up; one that opens it later
-//! draws them at random, outside the counter's range. So no number is used twice under one key, even when a crash or a
-//! failed write causes a rewrite.
+//! A file's key is derived from the store's key, a random salt stored in the file, and the file's purpose. Each
+//! ciphertext carries its nonce. The writer that created the file uses a counter for nonces. A writer that opens the
+//! file later uses random nonces, outside the counter's range. So no nonce is used twice under one key, even when a
+//! crash or a failed write causes a rewrite.
 
 use std::fmt;
 use std::io;
@@ -18,38 +18,38 @@ use zeroize::Zeroizing;
 
 use super::Cipher;
 
-/// Bytes of a key of either cipher.
+/// Key size of either cipher, bytes.
 pub(super) const KEY_BYTES: usize = 32;
-/// Bytes of the number a piece is encrypted with.
+/// Nonce size, bytes.
 const NONCE_BYTES: usize = 12;
-/// Bytes of the tag behind a piece.
+/// Size of the authentication tag after a ciphertext, bytes.
 const TAG_BYTES: usize = 16;
-/// Bytes by which encryption makes a piece longer.
+/// Bytes that encryption adds to a plaintext.
 pub(crate) const SEAL_BYTES: usize = NONCE_BYTES + TAG_BYTES;
 /// Bytes of a [`FileKey`].
 pub(crate) const FILE_KEY_BYTES: usize = 24;
-/// Set in numbers that were drawn: they are never ones that were counted.
+/// Bit that is set in random nonces, so that they never collide with counter nonces.
 const DRAWN: u8 = 0x80;
 
 const FILE_INFO: &[u8] = b"natterjack file 1";
 const ID_INFO: &[u8] = b"natterjack store id 1";
 
-/// Fills `N` bytes from the system's random numbers.
+/// Returns `N` bytes from the system's random number generator.
 pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut out = [0; N];
     getrandom::fill(&mut out).map_err(io::Error::other)?;
     Ok(out)
 }
 
-/// A key made from another: HKDF-SHA256.
+/// Derives a key with HKDF-SHA256.
 pub(super) fn derive(secret: &[u8], salt: &[u8], info: &[&[u8]]) -> Zeroizing<[u8; KEY_BYTES]> {
     let mut out = Zeroizing::new([0; KEY_BYTES]);
-    // One block of output can always be had.
+    // Expanding a single block of output cannot fail.
     let _fits = Hkdf::<Sha256>::new(Some(salt), secret).expand_multi_info(info, out.as_mut_slice());
     out
 }
 
-/// How a file is encrypted: cipher, which store's key, and the file's salt. Kept in the clear.
+/// Encryption parameters of a file: cipher, id of the store's key, and salt. Stored in the clear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileKey {
     cipher: Cipher,
@@ -58,7 +58,7 @@ pub(crate) struct FileKey {
 }
 
 impl FileKey {
-    /// Salt of a file that is not encrypted, in the place of a key.
+    /// Returns the key field of an unencrypted file, which has only a random salt.
     pub(crate) fn salt_only() -> io::Result<[u8; FILE_KEY_BYTES]> {
         let mut out = [0; FILE_KEY_BYTES];
         out[8..].copy_from_slice(&random::<16>()?);
@@ -74,7 +74,7 @@ impl FileKey {
         out
     }
 
-    /// `None` for anything else, zeros among it.
+    /// Decodes a key. Returns `None` if `bytes` are not one, as in an unencrypted file.
     pub(crate) fn from_bytes(bytes: &[u8; FILE_KEY_BYTES]) -> Option<Self> {
         let [cipher, 0, 0, 0, rest @ ..] = bytes else {
             return None;
@@ -91,7 +91,7 @@ impl FileKey {
 /// The store's key.
 pub(crate) struct Vault {
     secret: Zeroizing<[u8; KEY_BYTES]>,
-    /// Tells keys of different stores apart; says nothing about the key.
+    /// Id that distinguishes the keys of different stores, and reveals nothing about the key.
     store: u32,
     cipher: Cipher,
 }
@@ -119,7 +119,7 @@ impl Vault {
         derive(self.secret.as_slice(), &key.salt, &[FILE_INFO, purpose])
     }
 
-    /// A key for a new file. `purpose` is what the file is; it opens as that only.
+    /// Creates the key for a new file. `purpose` identifies the file, which decrypts only under the same purpose.
     pub(crate) fn begin(&self, purpose: &[u8]) -> io::Result<(FileKey, Sealer)> {
         let key = FileKey {
             cipher: self.cipher,
@@ -130,7 +130,7 @@ impl Vault {
         Ok((key, sealer))
     }
 
-    /// The key of an existing file; `None` if the file was encrypted with another store's key.
+    /// Derives the key of an existing file. Returns `None` if the file was encrypted with another store's key.
     pub(crate) fn open(&self, key: &FileKey, purpose: &[u8]) -> Option<Sealer> {
         let known = key.store == self.store;
         known.then(|| Sealer::new(key.cipher, &self.file_key(key, purpose), None))
@@ -147,10 +147,10 @@ enum Aead {
     Aes(Box<Aes256Gcm>),
 }
 
-/// Encrypts and decrypts the pieces of one file.
+/// Encrypts and decrypts the contents of one file with an AEAD.
 pub(crate) struct Sealer {
     aead: Aead,
-    /// Pieces so far, for who made the file.
+    /// Nonce counter, for the writer that created the file; `None` for random nonces.
     counter: Option<AtomicU64>,
 }
 
@@ -169,12 +169,12 @@ impl Sealer {
         Self { aead, counter }
     }
 
-    /// For a key that comes from a salt drawn for one piece.
+    /// Creates a sealer for a key that was derived from a fresh salt for a single use.
     pub(super) fn once(cipher: Cipher, key: &[u8; KEY_BYTES]) -> Self {
         Self::new(cipher, key, Some(AtomicU64::new(0)))
     }
 
-    /// A number that was not used before under this key.
+    /// Returns a nonce that has not been used with this key.
     fn nonce(&self) -> io::Result<[u8; NONCE_BYTES]> {
         let mut nonce = [0; NONCE_BYTES];
         match &self.counter {
@@ -190,7 +190,8 @@ impl Sealer {
         Ok(nonce)
     }
 
-    /// Appends `plain`, encrypted for `place`, to `out`: number, text, tag; [`SEAL_BYTES`] longer.
+    /// Encrypts `plain` with `associated_data`, and appends nonce, ciphertext and tag to `out`: [`AEAD_OVERHEAD`] more
+    /// bytes than `plain`.
     pub(crate) fn seal(&self, place: &[u8], plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
         let nonce = self.nonce()?;
         out.reserve(plain.len() + SEAL_BYTES);
@@ -211,7 +212,7 @@ impl Sealer {
         Ok(())
     }
 
-    /// Decrypts a piece that was encrypted for `place`; `None` if it was not, or is damaged.
+    /// Decrypts `sealed`. Returns `None` if it is damaged, or was encrypted with other associated data.
     pub(crate) fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, rest) = sealed.split_first_chunk::<NONCE_BYTES>()?;
         let (text, tag) = rest.split_last_chunk::<TAG_BYTES>()?;

@@ -1,10 +1,10 @@
-//! One block of a compressed or encrypted segment as bytes. Layout in `FORMAT.md`.
+//! Encoding of one block of a compressed or encrypted segment. The layout is in `FORMAT.md`.
 //!
 //! ```text
-//! magic | u64 start | u32 raw | u32 stored | u8 codec | 3 zeros | u32 stored crc | 24 key of the file | 4 zeros | u32 head crc | stored | pad to 8
+//! magic | u64 start | u32 raw | u32 stored | u8 codec | 3 zeros | u32 stored crc | 24 file key | 4 zeros | u32 header crc | stored | pad to 8
 //! ```
-//! The stored bytes have a CRC-32C, the records in it have CRC-32: one confirms what the other finds.
-//! A block is read by itself: every one says how it is compressed and carries the key of its file.
+//! The stored bytes have a CRC-32C and the records in them a CRC-32, so one checksum confirms a correction by the
+//! other. Each block is self-contained: it names its codec and carries its file's key parameters.
 
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::seal::{FILE_KEY_BYTES, Sealer};
 const MAGIC: [u8; 8] = *b"NJBLOCK2";
 /// Magic of blocks whose stored bytes have a CRC-32: encrypted ones, and those of earlier versions.
 const OLD_MAGIC: [u8; 8] = *b"NJBLOCK1";
-/// Size of a block's head, bytes.
+/// Size of a block's header, bytes.
 pub(super) const HEAD_BYTES: usize = 64;
 const CRC_AT: usize = HEAD_BYTES - 4;
 const KEY_AT: usize = 32;
@@ -32,14 +32,14 @@ pub(super) enum Codec {
 /// Header of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head {
-    /// Offset of its records in the uncompressed segment.
+    /// Offset of the block's records in the uncompressed segment.
     pub(super) start: u64,
     pub(super) raw: usize,
     pub(super) stored: usize,
     pub(super) codec: Codec,
     polynomial: Polynomial,
     crc: u32,
-    /// Salt of the file, or its encryption key, as in all its blocks.
+    /// The file's salt or encoded `FileKey`, which is the same in all its blocks.
     pub(super) key: [u8; FILE_KEY_BYTES],
 }
 
@@ -48,7 +48,7 @@ fn word(bytes: &[u8; HEAD_BYTES], at: usize) -> u32 {
 }
 
 impl Head {
-    /// Reads the head at the start of `bytes`, if it is intact.
+    /// Parses the header at the start of `bytes`, if it is intact.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         let polynomial = if head.starts_with(&MAGIC) {
@@ -80,7 +80,7 @@ impl Head {
         })
     }
 
-    /// Reads the head after correcting a single flipped bit.
+    /// Parses the header after correcting a single flipped bit.
     pub(super) fn mend(bytes: &[u8]) -> Option<Self> {
         let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
         (0..HEAD_BYTES * 8).find_map(|bit| {
@@ -165,8 +165,8 @@ pub(super) fn encode(
     Ok(())
 }
 
-/// Reads the records of a block, and whether a bit was corrected. Intact records of a damaged block are returned too,
-/// unless it is encrypted.
+/// Decodes a block's records, and returns whether a bit was corrected. A damaged block is still returned for its intact
+/// records, unless it is encrypted.
 pub(super) fn decode(head: &Head, stored: &[u8], sealer: Option<&Sealer>) -> Option<(Bytes, bool)> {
     let crc = head.polynomial.hash(stored);
     if crc == head.crc {
@@ -176,7 +176,8 @@ pub(super) fn decode(head: &Head, stored: &[u8], sealer: Option<&Sealer>) -> Opt
     if let Some((at, bit)) = flipped(head.polynomial, stored.len(), crc ^ head.crc) {
         mended[at] ^= 1 << bit;
         let raw = unpack(head, &mended, sealer);
-        // Records have CRC-32. If the block has the same, that confirms short ones only.
+        // Records have a CRC-32. If the block uses the same polynomial, that confirms the correction only for short
+        // records.
         let longest = match head.polynomial {
             Polynomial::Castagnoli => usize::MAX,
             Polynomial::Ieee => SURE_BYTES,

@@ -1,5 +1,5 @@
-//! The file of a compressed or encrypted segment: a header, then blocks of records. To everybody else, the segment
-//! looks like contiguous plain records: offsets refer to those.
+//! The file of a compressed or encrypted segment: a header, then blocks of records. Callers see contiguous plain
+//! records, and all offsets refer to that view.
 //!
 //! The worker appends and the stream's owner reads. They share the table of blocks.
 
@@ -20,11 +20,11 @@ use super::{RECORDS_AT, SEALED_MAGIC, SegmentId};
 use crate::disk::{Disk, DiskFile};
 use crate::seal::FILE_KEY_BYTES;
 
-/// Size limit of a block, bytes; a longer record has its own.
+/// Size limit of a block, bytes. A longer record gets its own block.
 const BLOCK_BYTES: usize = 64 * 1024;
-/// Average block size below which a segment is worth rewriting, bytes,
+/// Average block size below which a segment is worth rewriting, bytes.
 const SMALL_BYTES: u64 = BLOCK_BYTES as u64 / 4;
-/// if it has at least this many blocks.
+/// Minimum number of blocks for a rewrite because of small blocks.
 const SMALL_MIN: usize = 8;
 /// Byte that overwrites deleted messages.
 pub(super) const ERASED: u8 = 0xa5;
@@ -41,7 +41,7 @@ pub(crate) struct Blocks {
 }
 
 impl Blocks {
-    /// A file that is created with the first records.
+    /// Prepares a new block file, which is created on disk with the first records.
     pub(crate) fn create(pool: &Arc<Pool>, path: PathBuf, segment: SegmentId, compress: bool) -> Self {
         Self {
             pool: Arc::clone(pool),
@@ -81,7 +81,7 @@ impl Blocks {
     /// Opens a file with this content.
     ///
     /// # Errors
-    /// When it is encrypted with another store's key, or with one and there is none.
+    /// When the file is encrypted, and the store has another key or none.
     pub(crate) fn open(
         pool: &Arc<Pool>,
         path: &Path,
@@ -187,7 +187,7 @@ impl Blocks {
         self.state.lock().table.retain(|e| e.start < len);
     }
 
-    /// Releases the resident pages of its mapping, if it has one.
+    /// Releases the resident pages of the file's mapping, if it is mapped.
     pub(super) fn release_pages(&self) {
         let content = self.state.lock().map.clone();
         match content {
@@ -196,12 +196,12 @@ impl Blocks {
         }
     }
 
-    /// Closes the file, to which nothing more is appended.
+    /// Closes the file after the last append.
     pub(crate) fn close(&self) {
         self.state.lock().file = None;
     }
 
-    /// Bytes from `at` to the end of their block.
+    /// Returns the bytes from `at` to the end of their block.
     pub(crate) fn get(&self, at: u64) -> Option<Bytes> {
         let entry = self.state.lock().covering(at)?.clone();
         let skip = usize::try_from(at - entry.start).ok()?;
@@ -209,7 +209,7 @@ impl Blocks {
         (skip < raw.len()).then(|| raw.slice(skip..))
     }
 
-    /// Reads the records of a block. Its old location may just be overwritten after it was moved.
+    /// Reads the records of a block. Retries if a concurrent erase moved the block and overwrote its old location.
     fn read(&self, entry: &Entry) -> Option<Bytes> {
         self.read_there(entry).or_else(|| {
             let now = self.state.lock().covering(entry.start).cloned()?;
@@ -289,8 +289,8 @@ impl Blocks {
         state.table.len() >= SMALL_MIN && bytes / (state.table.len() as u64) < SMALL_BYTES
     }
 
-    /// Overwrites `len` bytes at `at`: writes their block again without them, then overwrites the old one. Earlier
-    /// erasures are kept.
+    /// Securely erases `len` bytes at `at`: appends a copy of their block with those bytes overwritten, then overwrites
+    /// the old block. Earlier erasures are preserved.
     pub(crate) fn erase(&self, disk: &dyn Disk, at: u64, len: u64) -> io::Result<()> {
         let file = disk.open_existing(&self.path)?;
         let entry = self.state.lock().covering(at).cloned();
@@ -485,7 +485,7 @@ mod tests {
         let blocks = reopen(&pool, &disk);
         let before = blocks.state.lock().covering(RECORDS_AT).cloned().unwrap();
         let len = records[0].len();
-        // Twice, so that the mapping is of a time after the first place was overwritten.
+        // Erase twice, so that the mapping is taken after the first location was overwritten.
         for at in [RECORDS_AT, RECORDS_AT + len as u64] {
             blocks.erase(&disk, at + 8, len as u64 - 8).unwrap();
         }

@@ -1,5 +1,5 @@
-//! Writes large or unread messages to a segment with direct I/O. Consumers that keep up read them from memory before that,
-//! so the system's cache would only displace other data.
+//! Writes large or unread messages to a segment with direct I/O. Consumers that keep up have read them from memory by
+//! then, so caching them would only evict other data from the page cache.
 
 use std::io::{self, IoSlice};
 
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::disk::DiskFile;
 use crate::disk::pieces::Pieces;
 
-/// Least size of a direct write, bytes.
+/// Minimum size of a direct write, bytes.
 const BULK_BYTES_MIN: u64 = 256 * 1024;
 /// Size of one write, bytes.
 const PIECE_BYTES: usize = 1024 * 1024;
@@ -72,7 +72,7 @@ mod tests {
             let records: Vec<Bytes> = (0..n).map(|i| Bytes::from(vec![i ^ n; size])).collect();
             let total = records.iter().map(|r| r.len() as u64).sum();
             file.reserve(at + total).unwrap();
-            // Somebody reads it before and behind.
+            // Map the file first: the mapping must show the write afterwards.
             let before = file.map(usize::try_from(at + total).unwrap()).unwrap();
             assert!(before[usize::try_from(at).unwrap()..].iter().all(|b| *b == 0));
             let large = super::super::gathered::are_large(records.len(), total);

@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Number of parts, each with its own lock.
+/// Number of shards, each with its own lock.
 const PARTS: usize = 16;
-/// Size of a part, bytes; larger blocks are not cached.
+/// Capacity of a shard, bytes; larger blocks are not cached.
 const PART_BYTES_MAX: usize = 1024 * 1024;
 
 /// Segment and offset of a block.
@@ -16,12 +16,12 @@ type Key = (u64, u64);
 
 #[derive(Debug, Default)]
 struct Part {
-    /// Blocks, the last used first.
+    /// Blocks, most recently used first.
     blocks: VecDeque<(Key, Bytes)>,
     bytes: usize,
 }
 
-/// The cache.
+/// A sharded LRU cache of decoded blocks.
 #[derive(Debug, Default)]
 pub(crate) struct BlockCache {
     parts: [Mutex<Part>; PARTS],

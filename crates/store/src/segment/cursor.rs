@@ -1,4 +1,4 @@
-//! Reads the records of a segment in order, and finds their bytes once for many records.
+//! Reads the records of a segment in order, resolving the mapping or block once for many records.
 
 use std::ops::Range;
 
@@ -8,17 +8,17 @@ use super::Segment;
 use super::data::Data;
 use crate::record::{Message, RecordView};
 
-/// A message that a scan passes, borrowed while it is examined.
+/// A message borrowed for the duration of a scan's callback.
 #[derive(Debug, Clone, Copy)]
 pub struct Passing<'a> {
     view: RecordView<'a>,
-    /// Bytes with the record, and its offset.
+    /// The buffer that contains the record at offset `at`.
     run: &'a Bytes,
     at: usize,
 }
 
 impl<'a> Passing<'a> {
-    /// A checked record at the start of `record`.
+    /// Wraps the already verified record at the start of `record`.
     pub(crate) fn trusted(record: &'a Bytes) -> Self {
         Self {
             view: RecordView::trusted(record),
@@ -27,13 +27,13 @@ impl<'a> Passing<'a> {
         }
     }
 
-    /// Its record.
+    /// The message's record.
     #[must_use]
     pub const fn record(&self) -> RecordView<'a> {
         self.view
     }
 
-    /// Returns the message to be kept, which pins the bytes around it.
+    /// Returns an owned message, which keeps the surrounding buffer alive.
     #[must_use]
     pub fn message(&self) -> Message {
         Message::trusted(self.run.slice(self.at..))
@@ -45,7 +45,7 @@ impl<'a> Passing<'a> {
 pub(crate) struct Cursor<'a> {
     segment: &'a Segment,
     slots: Range<usize>,
-    /// Bytes with records, and the offset of the first.
+    /// The current buffer of records, which starts at segment offset `run_at`.
     run: Bytes,
     run_at: usize,
 }
@@ -80,7 +80,7 @@ impl<'a> Cursor<'a> {
         self.slots.start = self.slots.start.max(slot);
     }
 
-    /// The next live slot and its record; `None` for a damaged one.
+    /// Returns the next live slot and its record, which is `None` if it is damaged.
     pub(crate) fn step(&mut self) -> Option<(usize, Option<Passing<'_>>)> {
         let slot = self
             .segment

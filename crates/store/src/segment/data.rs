@@ -43,7 +43,7 @@ impl Data {
     /// Opens the file at `path` with this content.
     ///
     /// # Errors
-    /// When it is encrypted and the store has not its key, and when it is of a format that this build does not know.
+    /// When the file is encrypted with a key that the store lacks, or has a format that this build does not know.
     pub(crate) fn open(
         pool: &Arc<Pool>,
         path: &Path,
@@ -60,7 +60,7 @@ impl Data {
         Ok(content.into())
     }
 
-    /// Cuts the data after `len`, where a crash may have left invalid records. Blocks do that by themselves.
+    /// Truncates the view to `len`, after which a crash may have left invalid records.
     #[must_use]
     pub(crate) fn up_to(self, len: u64) -> Self {
         match self {
@@ -76,7 +76,7 @@ impl Data {
         }
     }
 
-    /// Makes `records` readable at `at`, written or not.
+    /// Makes `records` readable at `at`, even if they are not written yet.
     pub(crate) fn extend(&mut self, at: u64, records: &[Bytes]) {
         if let Self::Lazy(lazy) = self {
             *self = Self::Plain(lazy.bytes());
@@ -93,7 +93,7 @@ impl Data {
         }
     }
 
-    /// Bytes from `at`, at least up to the end of the record there.
+    /// Returns the bytes from `at` on, at least to the end of the record there.
     pub(crate) fn from(&self, at: usize) -> Option<Bytes> {
         match self {
             Self::Plain(bytes) => (at < bytes.len()).then(|| bytes.slice(at..)),
@@ -116,7 +116,7 @@ impl Data {
         Box::new(std::iter::once((RECORDS_AT, bytes.slice(start..))))
     }
 
-    /// Releases the resident pages of its mapping, if it has one.
+    /// Releases the resident pages of the mapping, if there is one.
     pub(crate) fn release_pages(&self) {
         match self {
             Self::Plain(bytes) => map::release_pages(bytes),
@@ -134,7 +134,7 @@ impl Data {
         }
     }
 
-    /// The blocks, if it has any.
+    /// Returns the block file, if the segment is compressed or encrypted.
     pub(crate) fn blocks(&self) -> Option<Arc<Blocks>> {
         match self {
             Self::Plain(_) | Self::Lazy(_) => None,
@@ -142,7 +142,7 @@ impl Data {
         }
     }
 
-    /// Whether a part of its file could not be read.
+    /// Whether a mapped page of the file was unreadable.
     pub(crate) fn is_torn(&self) -> bool {
         match self {
             Self::Plain(bytes) => is_torn(bytes),
@@ -160,7 +160,7 @@ impl Data {
         }
     }
 
-    /// Whether it is encrypted.
+    /// Whether the file is encrypted.
     pub(crate) fn is_sealed(&self) -> bool {
         self.blocks().is_some_and(|blocks| blocks.is_sealed())
     }

@@ -1,5 +1,5 @@
-//! Collects the subjects of a segment while messages are written to it past the system's cache, so that its index needs no
-//! second read.
+//! Collects a segment's subjects while its messages are written with direct I/O, so that building the index need not
+//! read them back.
 
 use std::hash::BuildHasher;
 
@@ -21,16 +21,16 @@ pub(crate) const fn are_large(count: usize, total: u64) -> bool {
     total / LARGE_BYTES >= count as u64
 }
 
-/// Subjects with their slots.
+/// Collects subjects with their slots.
 #[derive(Debug, Default)]
 pub(crate) struct Subjects {
     texts: Vec<u8>,
     entries: Vec<Entry>,
     /// Entry and slot of each record.
     records: Vec<(u32, u32)>,
-    /// Heads of the first records, as far as known.
+    /// Metadata of the leading records, as far as it was collected.
     heads: Vec<Head>,
-    /// Numbers of entries.
+    /// Hash table of indexes into `entries`.
     table: HashTable<u32>,
     hasher: foldhash::fast::RandomState,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Subjects {
 struct Entry {
     text_at: u32,
     text_len: u32,
-    /// Records.
+    /// Number of records.
     count: u32,
 }
 
@@ -55,7 +55,7 @@ fn narrow(n: usize) -> u32 {
 }
 
 impl Subjects {
-    /// Adds the record in `slot` with its head. Slots must ascend.
+    /// Adds the record in `slot` with its metadata. Slots must ascend.
     fn note_record(&mut self, record: RecordView<'_>, slot: u32) {
         let entry = self.note(record.subject(), slot);
         self.heads.extend(Head::of(record, entry));
@@ -94,7 +94,7 @@ impl Subjects {
     }
 }
 
-/// Subjects with their slots, in order.
+/// Collected subjects with their slots, sorted by subject.
 #[derive(Debug)]
 pub(crate) struct SubjectTable {
     order: Vec<u32>,
@@ -123,7 +123,7 @@ impl SubjectTable {
         self.order.iter().map(entry)
     }
 
-    /// Heads of all records, each with its slot; empty unless all are known.
+    /// Returns the slot and metadata of every record; empty unless all records have metadata.
     pub(super) fn heads(&self) -> Vec<(u32, Head)> {
         let Subjects {
             entries,
@@ -164,7 +164,7 @@ impl SubjectTable {
     }
 }
 
-/// Subjects and heads collected so far; shared by the stream's owner and the worker.
+/// Subjects and metadata collected for a growing segment; shared by the stream's owner and the worker.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered(Mutex<Progress>);
 
@@ -185,7 +185,7 @@ impl Default for Progress {
 }
 
 impl Gathered {
-    /// Adds the records of `parts`, which were written at `at`; `with_heads` for large ones.
+    /// Adds the records of `parts`, which were written at `at`. `with_meta` is set for large records.
     pub(super) fn note(&self, base: Seq, at: u64, parts: &[Bytes], with_heads: bool) {
         let mut progress = self.0.lock();
         if progress.end != at {
@@ -204,7 +204,7 @@ impl Gathered {
         }
     }
 
-    /// Frees the subjects, since the next records are not added.
+    /// Stops collecting and frees the subjects, because later records will not be added.
     pub(super) fn give_up(&self) {
         *self.0.lock() = Progress {
             end: u64::MAX,

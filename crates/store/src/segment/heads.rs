@@ -1,5 +1,5 @@
-//! Heads of a segment's records: time stamp, length and subject. With them, large messages can be removed without being
-//! read. Small messages have none, since a head would be a good part of the message.
+//! Per-record metadata in a segment's index: time stamp, size and subject. It allows large messages to be removed
+//! without being read. Small messages have none, since it would add considerably to their size.
 
 use bytes::Bytes;
 
@@ -8,10 +8,10 @@ use crate::codec::{In, Out};
 use crate::log::{Storage, accounted};
 use crate::record::RecordView;
 
-/// Size of a head, bytes.
+/// Encoded size of one record's metadata, bytes.
 const HEAD_BYTES: usize = 20;
 
-/// Facts about a record.
+/// Metadata of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) ts_ns: i64,
@@ -19,12 +19,12 @@ pub(crate) struct Head {
     pub(crate) stride: u32,
     /// Size as counted for limits, bytes.
     pub(crate) accounted: u32,
-    /// Number of its subject in the segment.
+    /// Index of the record's subject among the segment's sorted subjects.
     pub(super) subject: u32,
 }
 
 impl Head {
-    /// Head of a slot without record.
+    /// Placeholder for a slot without a record.
     const NONE: Self = Self {
         ts_ns: 0,
         stride: 0,
@@ -32,7 +32,7 @@ impl Head {
         subject: u32::MAX,
     };
 
-    /// Head of a record in a segment file.
+    /// Returns the metadata of a record in a segment file.
     pub(super) fn of(record: RecordView<'_>, subject: u32) -> Option<Self> {
         let parts = (record.subject(), record.headers(), record.payload());
         let accounted = accounted(Storage::File, parts.0.len(), parts.1.len(), parts.2.len());
@@ -67,7 +67,7 @@ impl Head {
     }
 }
 
-/// Number of heads written for `slots` slots.
+/// Returns the number of entries written for `slots` slots.
 const fn places(heads: &[(u32, Head)], slots: usize) -> usize {
     if heads.is_empty() { 0 } else { slots }
 }
@@ -77,7 +77,7 @@ pub(super) const fn encoded_len(heads: &[(u32, Head)], slots: usize) -> usize {
     4 + places(heads, slots) * HEAD_BYTES
 }
 
-/// Writes the heads of `slots` slots, in order; writes none unless all records have one.
+/// Writes one entry for each of `slots` slots, in order, or none if `metas` is empty.
 pub(super) fn encode(heads: &[(u32, Head)], slots: usize, out: &mut Out) {
     let places = places(heads, slots);
     out.len(places);
@@ -93,12 +93,12 @@ pub(super) fn encode(heads: &[(u32, Head)], slots: usize, out: &mut Out) {
     (at as usize..places).for_each(|_| Head::NONE.encode(out));
 }
 
-/// The heads in a segment's index.
+/// The encoded record metadata in a segment's index.
 #[derive(Debug)]
 pub(super) struct Heads(Bytes);
 
 impl Heads {
-    /// Takes the heads off the front of `content`; returns the rest.
+    /// Parses the metadata at the front of `content`, and also returns the rest.
     pub(super) fn parse(content: &Bytes) -> Option<(Self, Bytes)> {
         let mut fields = In(content);
         let count = fields.count()?;
@@ -106,7 +106,7 @@ impl Heads {
         (end <= content.len()).then(|| (Self(content.slice(4..end)), content.slice(end..)))
     }
 
-    /// Head of the record in `slot`, if known.
+    /// Returns the metadata of the record in `slot`, if known.
     pub(super) fn get(&self, slot: usize) -> Option<Head> {
         let bytes = self.0.get(slot.checked_mul(HEAD_BYTES)?..)?;
         Head::decode(bytes).filter(|head| head.subject != u32::MAX)

@@ -18,7 +18,7 @@ use crate::codec::{self, In};
 use crate::ids::Seq;
 use crate::seal::{self, Vault};
 
-/// Most encrypted indexes open at a time.
+/// Maximum number of on-demand indexes that are loaded at a time.
 const OPEN_MAX: usize = 16;
 /// First bytes of an index file.
 const MAGIC: [u8; 8] = *b"NJSIDX03";
@@ -38,7 +38,7 @@ struct Content {
 enum ContentLocation {
     /// Mapped, or permanently in memory.
     Open(Content),
-    /// Encrypted or not mapped: opened on demand, and closed when others are needed or memory is short.
+    /// Encrypted or not permanently mapped: loaded on demand, and evicted when others are needed or memory is short.
     Sealed {
         file: FileBytes,
         pool: Arc<Pool>,
@@ -47,15 +47,15 @@ enum ContentLocation {
     },
 }
 
-/// Open content of one index.
+/// Loaded content of one on-demand index.
 type Slot = Mutex<Option<Arc<Content>>>;
 
-/// Open encrypted indexes of all streams, the oldest first.
+/// The loaded on-demand indexes of all streams, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Opened(Mutex<VecDeque<Weak<Slot>>>);
 
 impl Opened {
-    /// Records that `slot` was opened, and closes the oldest if there are too many.
+    /// Records that `slot` was loaded, and evicts the oldest if there are too many.
     fn note(&self, slot: &Arc<Slot>) {
         let oldest = {
             let mut opened = self.0.lock();
@@ -104,7 +104,7 @@ pub(crate) fn encode(
     }
 }
 
-/// Whether `file`, at `path`, is an intact index of an earlier version, which is rebuilt and no damage.
+/// Whether `file`, at `path`, is an intact index of an earlier version. Such an index is rebuilt, and is not damage.
 pub(crate) fn is_outdated(vault: Option<&Vault>, path: &Path, file: &Bytes) -> bool {
     OLD_MAGICS
         .into_iter()
@@ -176,14 +176,14 @@ impl SegmentIndex {
         self
     }
 
-    /// Releases the resident pages of its mapping.
+    /// Releases the resident pages of the mapping.
     pub(super) fn release_pages(&self) {
         if let ContentLocation::Open(content) = &self.place {
             map::release_pages(&content.offsets);
         }
     }
 
-    /// Switches to `content` of the same file at `path`.
+    /// Switches to `content`, a new view of the same file at `path`.
     pub(crate) fn kept_as(mut self, content: FileBytes, pool: &Arc<Pool>, path: &Path) -> Self {
         if let FileBytes::Held(bytes) = &content {
             return self.mapped_anew(bytes);
@@ -197,7 +197,7 @@ impl SegmentIndex {
         self
     }
 
-    /// Decrypts the content; `None` if it is damaged.
+    /// Loads an on-demand index, decrypting it if necessary. Returns `None` if it is damaged.
     fn unsealed(&self) -> Option<Arc<Content>> {
         let ContentLocation::Sealed {
             file,
@@ -220,14 +220,14 @@ impl SegmentIndex {
         Some(content)
     }
 
-    /// Frees content that can be opened again.
+    /// Frees content that can be loaded again.
     pub(crate) fn let_go(&self) {
         if let ContentLocation::Sealed { open, .. } = &self.place {
             *open.lock() = None;
         }
     }
 
-    /// Whether a part of its file could not be read.
+    /// Whether a mapped page of the file was unreadable.
     pub(crate) fn is_torn(&self) -> bool {
         match &self.place {
             ContentLocation::Open(content) => is_torn(&content.offsets),
@@ -255,7 +255,7 @@ impl SegmentIndex {
         }
     }
 
-    /// Head of the record in `slot`, and the postings that have its subject.
+    /// Returns the metadata of the record in `slot`, and the postings that hold its subject.
     pub(crate) fn head(&self, slot: usize) -> Option<(Head, Arc<Postings>)> {
         let of = |content: &Content| Some((content.heads.get(slot)?, Arc::clone(&content.postings)));
         match &self.place {

@@ -1,5 +1,5 @@
-//! Segment files beyond the number of mappings that the system allows: mapped only while they are read, a few at a
-//! time. If mapping fails, they are read into memory. Knows nothing of records.
+//! Segment files beyond the system's limit on mappings. They are mapped on demand, a few at a time, or read into memory
+//! if mapping fails. Knows nothing of records.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use super::map::{is_torn, release_pages};
 use crate::disk::{Disk, DiskFile, is_crowded, read_open};
 
-/// Most such files open at a time per store; each may be as long as a segment.
+/// Maximum number of lazy files open at a time per store; each may be as long as a segment.
 const OPEN_MAX: usize = 8;
 
 /// Open files, the oldest first.
 #[derive(Debug, Default)]
 pub(super) struct OpenFiles(Mutex<VecDeque<Weak<Lazy>>>);
 
-/// The beginning of a file that is mapped on demand.
+/// The first `len` bytes of a file, mapped on demand.
 #[derive(Debug)]
 pub(crate) struct Lazy {
     disk: Arc<dyn Disk>,
@@ -61,12 +61,12 @@ impl Lazy {
         })
     }
 
-    /// Frees the mapping, which can be made again.
+    /// Drops the mapping; the next read maps the file again.
     fn close(&self) {
         *self.open.lock() = None;
     }
 
-    /// Releases the resident pages of its mapping, if it has one.
+    /// Releases the resident pages of the mapping, if there is one.
     pub(super) fn release_pages(&self) {
         if let Some(bytes) = &*self.open.lock() {
             release_pages(bytes);
@@ -82,7 +82,7 @@ impl Lazy {
         self.open.lock().as_ref().is_some_and(|bytes| is_torn(bytes))
     }
 
-    /// The same file up to `len`.
+    /// Returns a view of the same file, limited to `len` bytes.
     pub(crate) fn up_to(&self, len: usize) -> Self {
         Self {
             disk: Arc::clone(&self.disk),
@@ -94,7 +94,7 @@ impl Lazy {
     }
 }
 
-/// The beginning of a file.
+/// The leading bytes of a file.
 #[derive(Debug, Clone)]
 pub(crate) enum FileBytes {
     /// Mapped or in memory.
@@ -123,7 +123,7 @@ impl FileBytes {
         }
     }
 
-    /// Whether a part of it could not be read.
+    /// Whether a mapped page was unreadable.
     pub(crate) fn is_torn(&self) -> bool {
         match self {
             Self::Held(bytes) => is_torn(bytes),

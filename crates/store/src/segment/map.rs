@@ -1,12 +1,12 @@
-//! Read-only mappings of files. The only file of the workspace with `unsafe`, but for one option of the allocator.
+//! Read-only mappings of files. This is the workspace's only `unsafe` code, apart from setting one allocator option.
 //!
-//! A mapping's length is fixed, and the file has it when the mapping is made. The store never shortens existing files;
-//! it replaces and removes them. Bytes after the published end may change under a reader but are never read: every
-//! record is verified before use.
+//! A mapping's length is fixed, and the file is at least that long when it is mapped. The store never shortens existing
+//! files; it replaces and removes them. Bytes after the published end may change under a reader but are never read:
+//! every record is verified before use.
 //!
-//! Another program may still truncate a file, or a device may fail to read a page. The system then sends SIGBUS to the
-//! reading thread, which would end the process. [`answer_bus_error`] replaces the missing page by zeros: the read
-//! continues, no checksum matches, and the record counts as damaged. Normal reads cost nothing more.
+//! Another program may still truncate a file, or a device may fail to read a page. The kernel then sends SIGBUS to the
+//! reading thread, which would kill the process. [`handle_sigbus`] replaces the missing page with zeros: the read
+//! continues, no checksum matches, and the record counts as damaged. This adds no cost to normal reads.
 
 use std::ffi::{c_int, c_void};
 use std::fs::File;
@@ -22,7 +22,7 @@ use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous};
 /// Maps the first `len` bytes of `file`.
 ///
 /// # Errors
-/// When the file is shorter, or as the operating system says.
+/// When the file is shorter, or on an I/O error.
 pub(crate) fn map(file: &File, len: usize) -> io::Result<Bytes> {
     if len == 0 {
         return Ok(Bytes::new());
@@ -72,7 +72,7 @@ pub(super) fn release_pages(bytes: &[u8]) {
     let _stay_resident = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
 }
 
-/// A mapping that [`answer_bus_error`] knows while it exists.
+/// A mapping that is registered with [`handle_sigbus`] until it is dropped.
 #[derive(Debug)]
 struct Mapping {
     map: Mmap,
@@ -149,7 +149,7 @@ impl Region {
         region
     }
 
-    /// The region with the address `at`.
+    /// Returns the region that contains the address `at`.
     fn of(at: usize) -> Option<&'static Self> {
         let mut next = FIRST.get();
         while let Some(region) = next {
@@ -175,7 +175,8 @@ fn install() -> Option<Before> {
     action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
     let mut before = no_action();
     #[expect(unsafe_code, reason = "signals are answered by a function of the process")]
-    // SAFETY: both are valid for the call, and the function does only what a signal may: it reads atomics and maps a page.
+    // SAFETY: both pointers are valid for the call, and the handler does only what is safe in a signal handler: it uses
+    // atomics and maps a page.
     let outcome = unsafe { libc::sigaction(libc::SIGBUS, &raw const action, &raw mut before) };
     (outcome == 0).then_some(Before {
         action: before,
@@ -185,7 +186,7 @@ fn install() -> Option<Before> {
 
 fn no_action() -> libc::sigaction {
     #[expect(unsafe_code, reason = "the C library's type has no constructor")]
-    // SAFETY: zeros are a valid value: the default action, no signal held back, no flags.
+    // SAFETY: all zeros is a valid value: the default action, an empty signal mask, no flags.
     unsafe {
         std::mem::zeroed()
     }
@@ -194,7 +195,7 @@ fn no_action() -> libc::sigaction {
 /// Replaces an unreadable page of a mapping by zeros. Passes other bus errors to the previous handler.
 extern "C" fn answer_bus_error(_signal: c_int, info: *mut libc::siginfo_t, _context: *mut c_void) {
     #[expect(unsafe_code, reason = "the system hands over a pointer")]
-    // SAFETY: with SA_SIGINFO the system passes a valid one.
+    // SAFETY: with SA_SIGINFO the kernel passes a valid pointer.
     let info = unsafe { &*info };
     #[expect(unsafe_code, reason = "the field depends on the signal")]
     // SAFETY: SIGBUS has an address.
@@ -221,8 +222,8 @@ extern "C" fn answer_bus_error(_signal: c_int, info: *mut libc::siginfo_t, _cont
 fn replace_page(page: usize, bytes: usize) -> bool {
     let place = std::ptr::with_exposed_provenance_mut(page);
     #[expect(unsafe_code, reason = "mapping at a fixed place is unsafe whatever is there")]
-    // SAFETY: the page lies in a mapping that a reader holds while it waits for this; it is read-only before and after, and
-    // goes with the rest of the mapping.
+    // SAFETY: the page lies in a mapping that the faulting reader keeps alive. It is read-only before and after, and is
+    // unmapped with the rest of the mapping.
     let mapped =
         unsafe { mmap_anonymous(place, bytes, ProtFlags::READ, MapFlags::PRIVATE | MapFlags::FIXED) };
     mapped.is_ok()
@@ -269,7 +270,7 @@ mod tests {
         assert!(end.iter().all(|b| *b == 0));
         assert!(is_torn(&torn[10..]) && !is_torn(&whole));
         drop(torn);
-        // The place is used again, for a mapping that is whole.
+        // The region is reused for an intact mapping.
         std::fs::write(&path, vec![9; 100_000]).unwrap();
         let again = map(&file, 100_000).unwrap();
         assert!(again.iter().all(|b| *b == 9) && !is_torn(&again));

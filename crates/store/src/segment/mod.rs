@@ -1,5 +1,5 @@
-//! A segment: consecutive messages of a stream in one file or piece of memory, with the offset of each record, and
-//! which are deleted.
+//! A segment: consecutive messages of a stream in one file or memory buffer, with the offset of each record and the set
+//! of deleted ones. A slot is a sequence's position in its segment.
 
 mod block;
 pub(crate) mod blocks;
@@ -75,7 +75,7 @@ pub(crate) struct Segment {
     pub(crate) resident: Resident,
 }
 
-/// Names one file of a segment.
+/// Identifies one generation of a segment, and so its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SegmentId {
     /// First sequence it covers.
@@ -94,7 +94,7 @@ pub(crate) fn index_name(SegmentId { base, generation }: SegmentId) -> String {
     format!("seg-{:016x}-{generation:04x}.idx", base.0)
 }
 
-/// The segment whose data file has this name.
+/// Parses the name of a segment's data file.
 pub(crate) fn parse_name(name: &str) -> Option<SegmentId> {
     let (base, generation) = name.strip_prefix("seg-")?.strip_suffix(".dat")?.split_once('-')?;
     Some(SegmentId {
@@ -122,7 +122,7 @@ impl Segment {
         }
     }
 
-    /// A read-only copy of the segment, which shares its data.
+    /// Returns a read-only copy that shares the segment's data, and is unaffected by later deletions.
     pub(crate) fn pinned(&self) -> Self {
         Self {
             base: self.base,
@@ -166,8 +166,8 @@ impl Segment {
         self.slots - self.deleted.len()
     }
 
-    /// Whether its data ends before its last live message does. A file that was cut short keeps its `len` after the
-    /// lost messages are deleted or replaced, so the length alone does not tell.
+    /// Whether the data ends before the last live message does. A truncated file keeps its `len` after the lost
+    /// messages are deleted or replaced, so comparing lengths is not enough.
     pub(crate) fn lacks_end(&self) -> bool {
         let last = self.slots.checked_sub(1);
         let last = last.and_then(|slot| self.deleted.previous_absent(slot));
@@ -211,7 +211,7 @@ impl Segment {
         }
     }
 
-    /// Counts the record of `bytes` in `slot` as read, and releases the resident pages when many are.
+    /// Counts the record of `bytes` in `slot` as read, and releases the resident pages once enough has been read.
     fn note_read(&self, slot: usize, bytes: usize) {
         if self.resident.count(bytes, slot + 1 == self.slots) {
             self.data.release_pages();
@@ -219,7 +219,8 @@ impl Segment {
         }
     }
 
-    /// Distance from the record in `slot` to the next, bytes, which is the size of a damaged one. 0 if unknown.
+    /// Returns the distance from the record in `slot` to the next, in bytes, or 0 if unknown. This is used as the size
+    /// of a damaged record.
     pub(crate) fn space(&self, slot: usize) -> u64 {
         let Some(at) = self.offset(slot) else { return 0 };
         let next = (slot + 1..self.slots).find_map(|n| self.offset(n));
@@ -227,12 +228,12 @@ impl Segment {
         end.saturating_sub(at) as u64
     }
 
-    /// Head of the record in `slot`, from the index, with its subject.
+    /// Returns the metadata of the record in `slot` from the index, and the postings that hold its subject.
     pub(crate) fn head(&self, slot: usize) -> Option<(Head, Arc<Postings>)> {
         self.index.as_ref()?.head(slot)
     }
 
-    /// Reads the record in `slot` for the store itself, live or not.
+    /// Reads and verifies the record in `slot`, even if it is deleted.
     pub(crate) fn view(&self, slot: usize) -> Option<Message> {
         Message::check(self.data.from(self.offset(slot)?)?).filter(|m| m.seq().0 == self.base.0 + slot as u64)
     }

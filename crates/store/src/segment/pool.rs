@@ -14,7 +14,7 @@ use crate::damage::Damage;
 use crate::disk::DiskFile;
 use crate::seal::{self, FILE_KEY_BYTES, FileKey, Sealer, Vault};
 
-/// Shared by all segments of a store.
+/// Resources shared by all segments of a store.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     /// The store's key, if it is encrypted.
@@ -25,7 +25,7 @@ pub(crate) struct Pool {
     pub(super) damage: Arc<Damage>,
     /// Opens files that are mapped on demand; without it, mapping must succeed.
     pub(crate) opener: OnceLock<Opener>,
-    /// Number of the next segment.
+    /// Next id for a block file in the block cache.
     pub(super) next: AtomicU64,
 }
 
@@ -49,13 +49,13 @@ impl Pool {
         }
     }
 
-    /// Damage found so far.
+    /// Returns the reports of unrepaired damage.
     pub(crate) fn reports(&self) -> Vec<String> {
         self.damage.reports()
     }
 }
 
-/// Salt or encryption key of a file, which all its blocks have.
+/// The salt or key parameters that all blocks of a file carry, and its sealer if it is encrypted.
 #[derive(Debug, Clone)]
 pub(super) struct Seal {
     pub(super) key: [u8; FILE_KEY_BYTES],
@@ -63,7 +63,7 @@ pub(super) struct Seal {
 }
 
 impl Seal {
-    /// Creates one for a new file.
+    /// Creates the parameters for a new file.
     pub(super) fn begin(pool: &Pool, path: &Path) -> io::Result<Self> {
         let Some(vault) = &pool.vault else {
             let key = FileKey::salt_only()?;
@@ -76,7 +76,7 @@ impl Seal {
         })
     }
 
-    /// Reads the one of an existing file.
+    /// Derives the sealer of an existing file from its stored `key`.
     pub(super) fn open(pool: &Pool, path: &Path, key: [u8; FILE_KEY_BYTES]) -> io::Result<Self> {
         let Some(known) = FileKey::from_bytes(&key) else {
             return Ok(Self { key, sealer: None });

@@ -1,6 +1,6 @@
-//! An index of subjects for a range of slots: the sorted subjects, and the ascending slots of each. Finds and counts
-//! messages for a filter by visiting subjects instead of messages. Part of a sealed segment's index file; for other
-//! messages it is built in memory on demand.
+//! An inverted index for a range of slots: the sorted subjects, and the ascending slots of each. Finds and counts
+//! messages for a filter by visiting subjects instead of messages. It is part of a sealed segment's index file; for
+//! other messages it is built in memory on demand.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ use crate::leap::{self, Next};
 
 /// Size of an entry, bytes: offset of its text, and its first position in the list of slots.
 const ENTRY_BYTES: usize = 8;
-/// Least part of the list for which counting all live slots pays off.
+/// Building [`Ranks`] pays off for a count over at least the list's length divided by this.
 const RANKS_SHARE: usize = 4;
 /// All possible slots.
 pub(crate) const WHOLE: Range<u32> = 0..u32::MAX;
@@ -23,12 +23,12 @@ pub(crate) const WHOLE: Range<u32> = 0..u32::MAX;
 /// Subjects with their slots.
 #[derive(Debug)]
 pub(crate) struct Postings {
-    /// One entry per subject, and one that ends the last.
+    /// One entry per subject, and a sentinel that ends the last.
     entries: Bytes,
     /// Slots, grouped by subject.
     list: Bytes,
     texts: Bytes,
-    /// Counts of live slots in the list, as of some time.
+    /// Cached counts of live slots, valid until the next deletion.
     ranks: Mutex<Option<Ranks>>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Postings {
 #[derive(Clone, Copy)]
 pub(crate) struct Gone<'a> {
     pub(crate) is_gone: &'a dyn Fn(u32) -> bool,
-    /// Their number, which never decreases; `None` if unknown.
+    /// Number of deleted slots, which never decreases; `None` if unknown.
     pub(crate) count: Option<usize>,
 }
 
@@ -52,7 +52,8 @@ pub(crate) fn is_prefix(filter: &Filter) -> bool {
     filter.as_bytes().strip_suffix(b">") == Some(filter.literal_prefix())
 }
 
-/// First index of `range` for which `is_before` is false, which is true for all before it.
+/// Binary search: returns the first index of `range` for which `is_before` is false. It must be true for all earlier
+/// indexes.
 fn partition(range: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     let Range { mut start, mut end } = range;
     while start < end {
@@ -71,7 +72,7 @@ pub(super) fn encoded_len(table: &SubjectTable) -> usize {
     8 + (table.len() + 1) * ENTRY_BYTES + table.slots() * 4 + table.text_bytes()
 }
 
-/// Writes what [`Postings::parse`] reads.
+/// Encodes `table` in the format of [`Postings::parse`].
 pub(super) fn encode(table: &SubjectTable, out: &mut Out) {
     out.len(table.len());
     out.len(table.slots());
@@ -205,7 +206,7 @@ impl Postings {
         count as u64
     }
 
-    /// Number of live slots at `places` of the list.
+    /// Number of live slots at `positions` of the list.
     fn count_live(&self, places: &Range<usize>, gone: Gone<'_>) -> usize {
         let is_live = |place: usize| !(gone.is_gone)(self.slot(place));
         let all = self.list.len() / 4;
@@ -224,7 +225,7 @@ impl Postings {
         ranks.insert(known).count(places, is_live)
     }
 
-    /// Positions of a single subject whose slots are in `slots`.
+    /// Narrows the `positions` of a single subject to those whose slots are in `slots`.
     fn within(&self, places: Range<usize>, slots: &Range<u32>) -> Range<usize> {
         let start = partition(places.clone(), |place| self.slot(place) < slots.start);
         start..partition(start..places.end, |place| self.slot(place) < slots.end)

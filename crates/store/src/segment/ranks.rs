@@ -1,5 +1,5 @@
-//! Counts live slots in a part of a list with two look-ups instead of one per slot. Built on demand, and again after
-//! more deletions.
+//! Prefix sums that count the live slots in part of a postings list with two lookups instead of one per slot. Built on
+//! demand, and rebuilt after more deletions.
 
 use std::ops::Range;
 
@@ -9,7 +9,7 @@ const STEP: usize = 64;
 /// Stored counts.
 #[derive(Debug)]
 pub(super) struct Ranks {
-    /// Number of deleted slots when the counts were made.
+    /// Number of deleted slots when the counts were computed.
     pub(super) deleted: usize,
     /// Live slots before every [`STEP`]-th position.
     before: Vec<u32>,
@@ -32,14 +32,14 @@ impl Ranks {
         Self { deleted, before }
     }
 
-    /// Number of live slots before `place`.
+    /// Number of live slots before `position`.
     fn rank(&self, place: usize, is_live: &impl Fn(usize) -> bool) -> usize {
         let noted = self.before.get(place / STEP).map_or(0, |n| *n as usize);
         let start = place - place % STEP;
         noted + (start..place).filter(|place| is_live(*place)).count()
     }
 
-    /// Number of live slots in `places`.
+    /// Number of live slots in `positions`.
     pub(super) fn count(&self, places: &Range<usize>, is_live: impl Fn(usize) -> bool) -> usize {
         self.rank(places.end, &is_live) - self.rank(places.start, &is_live)
     }

@@ -1,11 +1,12 @@
-//! Keeps few pages of a mapped segment resident. A page that was read stays so, and a consumer that reads a large stream
-//! would make the process as large as the stream. The system's cache keeps the pages either way.
+//! Limits the resident pages of a mapped segment. Pages stay resident once read, so a consumer that reads a large
+//! stream would make the process as large as the stream. Released pages stay in the page cache.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Bytes read from a segment after which its pages are released. Mapping them again costs little beside that much reading.
+/// Bytes read from a segment after which its pages are released. Mapping them again is cheap compared with reading that
+/// much.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The same at the last record, behind which readers leave the segment.
+/// The threshold at the segment's last record, after which readers move on to the next segment.
 const LEFT_BYTES_MAX: usize = 256 * 1024;
 
 /// Bytes that were read from a segment since its pages were released.

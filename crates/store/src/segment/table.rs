@@ -1,4 +1,4 @@
-//! Table of the blocks in a segment file, read from their heads or recorded as they are written.
+//! Table of the blocks in a segment file, read from their headers or recorded as they are written.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Entry {
     }
 }
 
-/// State of a file.
+/// State of a block file.
 #[derive(Debug)]
 pub(super) struct State {
     /// Salt or key, created with the file.
@@ -91,7 +91,7 @@ impl State {
         }
     }
 
-    /// Frees records in memory from `start` up to `end`, which are written now.
+    /// Drops the staged records in `start..end`, which are now written.
     pub(super) fn forget_memory(&mut self, start: u64, end: u64) {
         self.table
             .retain(|e| matches!(e.place, BlockLocation::Disk { .. }) || e.start < start || e.start >= end);
@@ -107,8 +107,8 @@ pub(super) fn is_whole(content: &[u8], at: u64, head: &Head) -> bool {
     stored.is_some_and(|stored| head.fits(stored))
 }
 
-/// Finds the blocks in a file, in the order of writing, with their offsets. Heads with a flipped bit count; after
-/// damage, searches for the next head.
+/// Finds the blocks in a file, in the order of writing, with their offsets. Corrects a single flipped bit in a header;
+/// after worse damage, searches for the next header.
 pub(super) fn find(content: &[u8]) -> Vec<(u64, Head)> {
     let mut at = usize::try_from(RECORDS_AT).unwrap_or(usize::MAX);
     let mut found = Vec::new();

@@ -19,9 +19,9 @@ use crate::disk::{Disk, DiskFile, is_full};
 use crate::ids::Seq;
 use crate::record::{Message, RecordView};
 
-/// Least size of a segment file, bytes.
+/// Minimum size of a segment file, bytes.
 const GROW_BYTES_MIN: u64 = 4 * 1024;
-/// Most bytes of a segment that are resident while its index is made.
+/// Maximum resident bytes of a segment while its index is built.
 const RESIDENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The header of a segment file.
@@ -75,7 +75,7 @@ impl Target {
         )))
     }
 
-    /// The first `len` bytes of its data file, which is open as `file`.
+    /// Returns the first `len` bytes of the data file, which is open as `file`.
     fn content(&self, file: &dyn DiskFile, len: usize) -> io::Result<FileBytes> {
         self.pool.content(&self.data_path(), file, len)
     }
@@ -92,7 +92,7 @@ impl Target {
 /// Result of appending.
 #[derive(Debug)]
 pub(crate) struct Appended {
-    /// The open file, for more records, if it has no blocks.
+    /// The open file for further appends, unless it is a block file.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
     pub(crate) data: Data,
 }
@@ -102,7 +102,7 @@ pub(crate) struct Appended {
 pub(crate) struct NewRecords {
     /// Offset of the first record in the segment.
     pub(crate) at: u64,
-    /// Their bytes; a part may hold several.
+    /// The encoded records; a part may hold several.
     pub(crate) parts: Vec<Bytes>,
     pub(crate) count: usize,
     /// Whether nobody is likely to read them.
@@ -142,7 +142,7 @@ pub(crate) fn append(
         let doubled = end.next_power_of_two().max(GROW_BYTES_MIN);
         let wanted = doubled.min(cap.max(end)).max(end);
         match file.reserve(wanted) {
-            // A purge must succeed on a full disk, so it tries with only the needed space.
+            // A purge must succeed on a full disk, so retry with only the space needed.
             Err(error) if is_full(&error) && wanted > end => file.reserve(end)?,
             other => other?,
         }
@@ -317,7 +317,7 @@ pub(crate) fn erase(target: &Target, blocks: Option<&Blocks>, at: u64, len: u64)
     let all = usize::try_from(file.len()?).unwrap_or(0);
     let content = target.content(file.as_ref(), all)?;
     if let Data::Blocks(blocks) = Data::open(&target.pool, &path, target.id, content)? {
-        // The segment was rewritten, but the last checkpoint still names this file.
+        // The segment was rewritten, but the last checkpoint still refers to this file.
         return blocks.erase(target.disk.as_ref(), at, len);
     }
     let len = usize::try_from(file.len()?.saturating_sub(at).min(len)).unwrap_or(0);
@@ -336,7 +336,7 @@ pub(crate) fn scan(data: &Data, base: Seq, len: u64) -> Vec<u32> {
     offsets
 }
 
-/// The same for contiguous records that begin at `start`.
+/// Scans contiguous records that begin at offset `start`, and extends `offsets`.
 fn scan_run(run: &[u8], start: u64, base: Seq, offsets: &mut Vec<u32>) {
     let mut at = 0;
     while at < run.len() {

@@ -36,7 +36,7 @@ pub(super) struct Background {
     pub(super) written: Written,
     /// Range of runs being merged, and the progress.
     merging: Option<(Range<usize>, Merging)>,
-    /// Files that only the last checkpoint still needs.
+    /// Obsolete files that the last checkpoint still refers to.
     pub(super) gone: Vec<PathBuf>,
 }
 
@@ -87,10 +87,10 @@ impl Subjects {
         }));
     }
 
-    /// Installs finished work and starts the next.
+    /// Installs finished work and starts the next job.
     ///
     /// # Errors
-    /// The step that failed; it is tried again by the next call, unless it is damage, which only [`Self::reset`] ends.
+    /// When a job failed. The next call retries a failed write; damage persists until [`Self::reset`].
     pub(crate) fn collect(&mut self, worker: &Worker) -> Result<(), SpillError> {
         match self.background.writing.as_ref().map(Outcome::take) {
             Some(Some(Ok(run))) => {
@@ -147,7 +147,7 @@ impl Subjects {
         self.let_go(&gone, worker);
     }
 
-    /// Removes the files of runs; if a checkpoint names them, only after the next one.
+    /// Removes the files of `runs`. Those that a checkpoint refers to are removed only after the next checkpoint.
     fn let_go(&mut self, runs: &[Arc<Run>], worker: &Worker) {
         let is_named = |run: &&Arc<Run>| run.named.load(Ordering::Relaxed);
         let (named, others): (Vec<_>, Vec<_>) = runs.iter().partition(is_named);
@@ -176,14 +176,14 @@ impl Subjects {
         self.is_frozen() || self.background.merging.is_some()
     }
 
-    /// Has unfinished output of the worker removed.
+    /// Queues the removal of the output of unfinished jobs.
     fn abandon(&mut self, worker: &Worker) {
         let Background { writing, merging, .. } = std::mem::take(&mut self.background);
         let Some(RunFolder { disk, .. }) = self.folder.clone() else {
             return;
         };
         let copies = Arc::clone(&self.copies);
-        // Jobs run in order, so this runs after a checkpoint that names the output.
+        // Jobs run in order, so this runs after any checkpoint that refers to the output.
         let _outcome = worker.submit(move || {
             let written = writing.and_then(|w| w.take()).and_then(Result::ok);
             let merged = match merging.and_then(|(_, m)| m.take()) {
@@ -205,7 +205,7 @@ impl Subjects {
         });
     }
 
-    /// Empties the index, which is rebuilt from messages if there are any.
+    /// Empties the index. The caller rebuilds it from the messages, if there are any.
     pub(crate) fn reset(&mut self, worker: &Worker) {
         let runs = std::mem::take(&mut self.runs);
         self.let_go(&runs, worker);

@@ -1,5 +1,6 @@
-//! Blocks of a subject run: sorted entries with prefix compression and a checksum per block. Every sixteenth entry has
-//! its whole text, and their offsets are at the end, so that a search reads only a few entries.
+//! Blocks of a subject run: sorted entries with prefix compression and a checksum per block. Every sixteenth entry is a
+//! restart point with its full text. Their offsets are at the end of the block, so that a search decodes only a few
+//! entries.
 
 use std::cmp::Ordering;
 
@@ -8,10 +9,10 @@ use crate::order::shared;
 
 use super::SubjectState;
 
-/// Distance between entries with their whole text.
+/// Number of entries between restart points.
 const STRIDE: usize = 16;
 
-/// State of a subject in one layer. A count of 0 marks it as gone, whatever older layers have.
+/// State of a subject in one layer. A count of 0 is a tombstone, which hides the subject in older layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) state: SubjectState,
@@ -20,7 +21,7 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// Difference that this entry makes to the sum over all layers.
+    /// The change that this entry makes to the message count over all layers.
     pub(super) const fn gain(&self) -> i64 {
         self.state.count.cast_signed() - self.below.cast_signed()
     }
@@ -32,9 +33,9 @@ pub(super) struct BlockWriter {
     bytes: Vec<u8>,
     last: Vec<u8>,
     entries: usize,
-    /// Offsets of entries with whole texts, except the first.
+    /// Offsets of the restart points, except the first.
     starts: Vec<[u8; 4]>,
-    /// Sum of [`Known::gain`].
+    /// Sum of [`LayerEntry::delta`].
     pub(super) gain: i64,
 }
 
@@ -47,7 +48,7 @@ pub(super) fn put(out: &mut Vec<u8>, mut n: u64) {
     out.push(u8::try_from(n).unwrap_or(0));
 }
 
-/// Takes a varint off `bytes`.
+/// Reads a varint and advances `bytes`.
 pub(super) fn take(bytes: &mut &[u8]) -> Option<u64> {
     let mut n = 0;
     for shift in (0..64).step_by(7) {
@@ -102,7 +103,7 @@ impl BlockWriter {
         self.gain += known.gain();
     }
 
-    /// Ends the block with a checksum that also covers `place`, and begins the next.
+    /// Finishes the block with a checksum that also covers `salt`, and starts the next.
     pub(super) fn finish(&mut self, place: u64, out: &mut Vec<u8>) {
         let starts = u32::try_from(self.starts.len()).unwrap_or(u32::MAX);
         self.bytes.extend_from_slice(self.starts.as_flattened());
@@ -123,13 +124,13 @@ fn checksum(content: &[u8], place: u64) -> u32 {
     hasher.finalize()
 }
 
-/// The content of a block at `place`, if it is intact.
+/// Returns the content of a block, if its checksum with `salt` is valid.
 pub(super) fn open(block: &[u8], place: u64) -> Option<&[u8]> {
     let (crc, content) = block.split_first_chunk::<4>()?;
     (u32::from_le_bytes(*crc) == checksum(content, place)).then_some(content)
 }
 
-/// The entries of a block, and the offsets of those with whole texts, except the first.
+/// Splits a block into its entries and the offsets of its restart points, except the first.
 fn parts(content: &[u8]) -> Option<(&[u8], &[[u8; 4]])> {
     let (rest, count) = content.split_last_chunk::<4>()?;
     let starts = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(4)?;
@@ -167,7 +168,7 @@ fn take_known<'a>(bytes: &mut &'a [u8]) -> Option<(Known, &'a [u8])> {
     Some((known, history))
 }
 
-/// Takes the next entry off `bytes`, with its history. `text` has the previous text and gets the next.
+/// Reads the next entry and its history, and advances `bytes`. `text` holds the previous subject and receives the next.
 pub(super) fn next<'a>(bytes: &mut &'a [u8], text: &mut Vec<u8>) -> Option<(Known, &'a [u8])> {
     let (common, more) = (take_len(bytes)?, take_len(bytes)?);
     let (suffix, rest) = bytes.split_at_checked(more)?;
@@ -177,7 +178,7 @@ pub(super) fn next<'a>(bytes: &mut &'a [u8], text: &mut Vec<u8>) -> Option<(Know
     take_known(bytes)
 }
 
-/// The text of an entry with its whole text.
+/// Returns the text of an entry that is a restart point.
 fn whole_text(mut entry: &[u8]) -> Option<&[u8]> {
     let (_, len) = (take_len(&mut entry)?, take_len(&mut entry)?);
     entry.get(..len)
@@ -200,8 +201,8 @@ pub(super) fn find<'a>(content: &'a [u8], wanted: &[u8]) -> Option<(Known, &'a [
     find_from(start.unwrap_or(entries), wanted)
 }
 
-/// Searches `wanted` from an entry with its whole text on, without building texts: an entry can only come closer if it
-/// shares with the previous one exactly as much as that shared with `wanted`.
+/// Searches for `wanted` from a restart point on, without reconstructing texts. An entry can match more of `wanted`
+/// only if its shared prefix is exactly as long as the part matched so far.
 fn find_from<'a>(mut bytes: &'a [u8], wanted: &[u8]) -> Option<(Known, &'a [u8])> {
     let mut matched = 0;
     while !bytes.is_empty() {

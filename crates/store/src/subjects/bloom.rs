@@ -1,7 +1,7 @@
 //! A Bloom filter that excludes nearly all absent subjects, with ten bits per subject. All bits of a subject are in one
 //! cache line. It is stored with its run.
 
-/// Bits per subject: one or two in a hundred absent subjects pass.
+/// Bits per subject, for a false positive rate of 1 to 2 %.
 const BITS: usize = 10;
 /// Bits tested per subject.
 const PROBES: u32 = 6;
@@ -18,7 +18,8 @@ fn fold(n: u64) -> u64 {
     low ^ high
 }
 
-/// Fingerprint of `text` in a filter. Part of the format on disk: the same in every process.
+/// Returns the fingerprint of `text` for the filter. It is part of the on-disk format, and so the same in every
+/// process.
 pub(super) fn print_of(text: &[u8]) -> u64 {
     let mut print = SEED.wrapping_mul(text.len() as u64 + 1);
     for piece in text.chunks(8) {
@@ -35,7 +36,7 @@ pub(super) struct Bloom {
 }
 
 impl Bloom {
-    /// A filter that was stored.
+    /// Restores a filter from its stored words.
     pub(super) fn of_words(words: Box<[u64]>) -> Option<Self> {
         (!words.is_empty() && words.len().is_multiple_of(LINE)).then_some(Self { words })
     }
@@ -58,7 +59,7 @@ impl Bloom {
         usize::try_from(line).unwrap_or(0) * LINE
     }
 
-    /// Word and bit of each probe in a line: nine bits each that did not select the line.
+    /// Word and bit mask of each probe within a line, each from nine bits of the remixed fingerprint.
     fn places(print: u64) -> impl Iterator<Item = (usize, u64)> {
         let mixed = print.wrapping_mul(SPREAD);
         (0..PROBES).map(move |n| {
@@ -74,7 +75,7 @@ impl Bloom {
         }
     }
 
-    /// Returns `false` if `print` was never inserted.
+    /// Returns `false` only if `fingerprint` was never inserted.
     pub(super) fn may_contain(&self, print: u64) -> bool {
         let line = self.line(print);
         let Some(line) = self.words.get(line..line + LINE) else {

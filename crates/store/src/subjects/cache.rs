@@ -1,5 +1,5 @@
-//! Cache of recently read blocks of runs, shared by all streams of a store. Each block has one slot, where a newer one
-//! replaces it.
+//! Direct-mapped cache of recently read blocks of runs, shared by all streams of a store. Each block has one possible
+//! slot, and evicts the block that is there.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -22,7 +22,7 @@ pub(crate) struct BlockCache {
 }
 
 impl BlockCache {
-    /// Creates a cache of so many bytes, or of at least one block.
+    /// Creates a cache of `bytes`, with at least one slot.
     pub(crate) fn new(bytes: usize) -> Self {
         let places = (bytes / super::run::BLOCK_BYTES).max(1);
         Self {
@@ -33,7 +33,7 @@ impl BlockCache {
         }
     }
 
-    /// A number that is unique among runs of this store.
+    /// Returns a cache id that is unique among this store's runs.
     pub(super) fn next_run(&self) -> u64 {
         self.runs.fetch_add(1, Ordering::Relaxed)
     }
@@ -57,14 +57,14 @@ impl BlockCache {
         let len = block.len();
         let before = place.replace((key, block)).map_or(0, |(_, old)| old.len());
         let bytes = self.bytes.fetch_add(len.wrapping_sub(before), Ordering::Relaxed);
-        // Blocks with long subjects are larger than average, but all together stay within the limit.
+        // Blocks with long subjects are larger than average, so enforce the limit on the total.
         if bytes.wrapping_add(len).wrapping_sub(before) > self.bytes_max {
             *place = None;
             self.bytes.fetch_sub(len, Ordering::Relaxed);
         }
     }
 
-    /// Bytes of the blocks in it.
+    /// Total size of the cached blocks, bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }

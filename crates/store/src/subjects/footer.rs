@@ -1,5 +1,5 @@
-//! The footer of a run's file: the index of blocks and a filter of subjects. With it a run is opened without reading
-//! any block. The last bytes have the footer's offset, and a checksum that identifies the run.
+//! The footer of a run's file: the block index and the Bloom filter, so that a run is opened without reading any block.
+//! The trailer after it has the footer's offset, and a checksum that identifies the run.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ const END_BYTES: usize = 64;
 /// Associated data of the encrypted footer, which no block uses.
 pub(super) const SEALED_FOR: &[u8] = b"footer";
 
-/// Part of a run that is in memory.
+/// The part of a run that stays in memory.
 #[derive(Debug)]
 pub(super) struct Footer {
     /// First texts of all blocks, concatenated.
@@ -24,7 +24,7 @@ pub(super) struct Footer {
     pub(super) fences: Vec<Fence>,
     pub(super) bloom: Bloom,
     pub(super) entries: usize,
-    /// Sum of [`super::block::Known::gain`] over the run.
+    /// Sum of [`super::block::LayerEntry::delta`] over the run.
     pub(super) gain: i64,
     /// Offset after the last block.
     pub(super) blocks_end: u64,
@@ -95,7 +95,7 @@ impl Footer {
     }
 }
 
-/// The trailer of a run's file.
+/// Encodes the trailer of a run's file, and returns it with its checksum.
 pub(super) fn end(number: u64, at: u64, stored: &[u8], key: [u8; FILE_KEY_BYTES]) -> ([u8; END_BYTES], u32) {
     let mut out = Out(Vec::with_capacity(END_BYTES));
     out.0.extend_from_slice(&MAGIC);
@@ -111,7 +111,8 @@ pub(super) fn end(number: u64, at: u64, stored: &[u8], key: [u8; FILE_KEY_BYTES]
     (end, mark)
 }
 
-/// Opens the run with this number, length and checksum; `None` if another file is there.
+/// Opens the run with this number, length and checksum. Returns `None` if the file is missing, damaged or a different
+/// run.
 pub(super) fn open(folder: &RunFolder, number: u64, len: u64, mark: u32) -> Option<Run> {
     let path = folder.path(number);
     let file = folder.disk.open_existing(&path).ok()?;
@@ -154,7 +155,7 @@ pub(super) fn open(folder: &RunFolder, number: u64, len: u64, mark: u32) -> Opti
     Some(Run::new(folder, made, Footer::decode(&content, at)?))
 }
 
-/// Key of a new run, if the store is encrypted: its bytes and its cipher.
+/// Creates the encoded key and the sealer for a new run; zeros and `None` if the store is not encrypted.
 pub(super) fn begin_key(
     folder: &RunFolder,
     number: u64,

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// A remembered history is right, however it was changed.
+        /// After any changes, a history is either exact or empty.
         #[test]
         fn histories_match_the_messages(steps in proptest::collection::vec((any::<bool>(), 0usize..100, 1u64..1 << 40), 0..200)) {
             let (mut history, mut model, mut last) = (Vec::new(), Vec::new(), 0);
@@ -161,7 +161,7 @@ mod tests {
                 prop_assert!(history.is_empty() || seqs(&history).eq(model.iter().copied()));
                 prop_assert!(!history.is_empty() || model.is_empty() || model.len() as u64 >= MESSAGES_MAX / 2, "given up");
                 if history.is_empty() {
-                    // As a search finds them.
+                    // Restore the history, as a search would.
                     encode(model.iter().copied(), &mut history);
                 }
             }

@@ -1,5 +1,5 @@
-//! The subject index in a checkpoint: the names of its runs, and the table in memory, inside the checkpoint if it is
-//! small, else in its own run. All of it is exactly as of the checkpoint.
+//! Saves the subject index in a checkpoint and restores it. The checkpoint lists the runs, and holds the memtable
+//! inline if it is small, or as a run of its own otherwise. All of it is exactly as of the checkpoint's index.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,10 +21,10 @@ use std::hash::BuildHasher;
 /// Largest table that is stored inside the checkpoint, bytes of memory. Both copies of the checkpoint have it.
 const INSIDE_BYTES_MAX: usize = 128 * 1024;
 
-/// Context of the checksum of a table in a checkpoint.
+/// Checksum salt of a table that is inline in a checkpoint.
 const TABLE_PLACE: u64 = 2;
 
-/// A run as a checkpoint names it.
+/// A run's entry in a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RunEntry {
     number: u64,
@@ -37,7 +37,7 @@ struct RunEntry {
 pub(crate) struct SavedSubjects {
     /// Subjects with live messages.
     live: u64,
-    /// Whether it has histories, as far as they are known.
+    /// Whether the index includes histories, as far as they are known.
     has_histories: bool,
     /// Runs, the oldest first.
     runs: Vec<RunEntry>,
@@ -76,7 +76,7 @@ impl SavedSubjects {
         })
     }
 
-    /// Whether the checkpoint names the run with this number.
+    /// Whether the checkpoint refers to the run with this number.
     pub(crate) fn names(&self, number: u64) -> bool {
         self.runs.iter().any(|run| run.number == number)
     }
@@ -92,7 +92,7 @@ impl SavedSubjects {
     }
 }
 
-/// Layers at the start of a checkpoint, for the worker.
+/// The layers as captured at the start of a checkpoint, for the worker to save.
 #[derive(Debug)]
 pub(crate) struct Keep {
     folder: RunFolder,
@@ -103,17 +103,17 @@ pub(crate) struct Keep {
     table: Rows,
     /// Memory of the table, bytes.
     table_bytes: usize,
-    /// Memory that is no longer shared once the stream has changed all of it.
+    /// Accounts for the copy-on-write table, in case the stream changes all of it meanwhile.
     _taken: Taken,
     copies: Arc<Mutex<Vec<PathBuf>>>,
 }
 
 impl Keep {
-    /// Writes layers without a file, and syncs all runs with `sync`; the caller syncs the folder. Returns `None` if a
-    /// table could not be written: the next start then reads all messages.
+    /// Writes the layers that have no file, and syncs all runs, passing each result through `sync`. The caller syncs
+    /// the folder. Returns `None` if a table could not be written: the next start then reads all messages.
     ///
     /// # Errors
-    /// When a file cannot be forced to disk.
+    /// When a file cannot be synced.
     pub(crate) fn finish(
         self,
         sync: &dyn Fn(io::Result<()>) -> io::Result<()>,
@@ -161,14 +161,14 @@ impl Keep {
 }
 
 impl Subjects {
-    /// Captures all layers for a checkpoint. With `settle`, a larger table is moved to disk instead of copied, which
-    /// suits streams that change little between checkpoints. `None` if the index is in memory only.
+    /// Captures all layers for a checkpoint. With `spill`, a large table is moved to disk instead of copied, which
+    /// suits streams that change little between checkpoints. Returns `None` if the index is in memory only.
     pub(crate) fn keep(&mut self, settle: bool, worker: &Worker) -> Option<Keep> {
         if settle && self.may_freeze() && self.table_bytes() > INSIDE_BYTES_MAX {
             self.freeze(worker);
         }
         let folder = self.folder.clone()?;
-        // Copies of the previous checkpoint and of failed ones are obsolete now.
+        // Table copies made for the previous checkpoint and for failed ones are obsolete now.
         self.background.gone.append(&mut self.copies.lock());
         self.runs
             .iter()
@@ -187,18 +187,18 @@ impl Subjects {
         })
     }
 
-    /// Gives new runs numbers after `number`.
+    /// Makes the numbers of new runs start after `number`.
     pub(crate) fn number_behind(&self, number: Option<u64>) {
         if let (Some(folder), Some(number)) = (&self.folder, number) {
             folder.number_behind(number);
         }
     }
 
-    /// Restores the index of a checkpoint without reading any block. If that fails, nothing changes, and the runs are
-    /// removed after the next checkpoint.
+    /// Restores the index of a checkpoint without reading any block. If that fails, the index is unchanged, and the
+    /// checkpoint's runs are removed after the next checkpoint.
     ///
     /// # Errors
-    /// The file of a run that is missing, is not the one that was named, or does not verify.
+    /// The path of a run that is missing, damaged, or not the one that the checkpoint refers to.
     pub(crate) fn recall(&mut self, kept: &SavedSubjects) -> Result<(), PathBuf> {
         let Some(folder) = self.folder.clone() else {
             return Err(PathBuf::new());

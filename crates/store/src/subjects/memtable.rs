@@ -9,7 +9,7 @@ use super::block::Known;
 use super::rows::Rows;
 use crate::order;
 
-/// Texts are compacted when this part of them is dead.
+/// Texts are compacted when more than one byte in this many is dead.
 const TEXTS_SLACK: usize = 2;
 const TEXTS_BYTES_MIN: usize = 64 * 1024;
 
@@ -24,7 +24,7 @@ pub(super) struct Memtable {
     recent: Vec<u32>,
 }
 
-/// The half of a hash that is stored.
+/// Returns the upper half of a hash, which is stored in the row.
 fn half(hash: u64) -> u32 {
     u32::try_from(hash >> 32).unwrap_or_default()
 }
@@ -35,7 +35,6 @@ fn spread(half: u32) -> u64 {
 }
 
 impl Memtable {
-    /// The rows.
     pub(super) const fn rows(&self) -> &Rows {
         &self.rows
     }
@@ -95,7 +94,7 @@ impl Memtable {
         self.table = table;
     }
 
-    /// Removes a row, so that the layers below count again.
+    /// Removes a row, which exposes the subject's state in the layers below.
     pub(super) fn forget(&mut self, n: u32, hash: u64) {
         if let Ok(found) = self.table.find_entry(spread(half(hash)), |m| *m == n) {
             found.remove();
@@ -139,7 +138,7 @@ impl Memtable {
         &self.sorted[start..]
     }
 
-    /// The same without dead rows.
+    /// Like [`Self::ordered_from`], without dead rows.
     pub(super) fn sorted_from(&self, from: &[u8]) -> impl Iterator<Item = u32> {
         let ordered = self.ordered_from(from).iter().copied();
         ordered.filter(|n| !self.rows.is_dead(*n))

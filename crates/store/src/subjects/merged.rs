@@ -108,8 +108,8 @@ impl<'a> Merged<'a> {
         self.layers.iter_mut().try_for_each(|layer| layer.seek(from))
     }
 
-    /// Reads the next subject: its text into `text`, its history into `history`. The state is that of the newest layer,
-    /// with [`Known::below`] of the oldest layer that has it.
+    /// Reads the next subject: its text into `text`, its history into `history`. The state comes from the newest layer
+    /// that has the subject, and [`LayerEntry::below`] from the oldest.
     pub(super) fn next(
         &mut self,
         text: &mut Vec<u8>,

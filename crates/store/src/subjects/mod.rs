@@ -1,10 +1,10 @@
-//! The subject index of a stream: for each subject the number of messages, the last one, and for bounded histories all of
-//! them.
+//! The subject index of a stream: for each subject the number of messages and the last sequence, and with a per-subject
+//! limit all its sequences.
 //!
-//! It has layers. The newest is a table in memory. When the table of a file stream is full, it is frozen, and the
-//! worker writes it to disk as an immutable sorted run, and merges runs. Entries of newer layers replace older ones. A
-//! checkpoint names the runs and has the table, so that a stream is opened without reading its messages; damaged layers
-//! are rebuilt from messages.
+//! It is a log-structured merge tree. The newest layer is a memtable. When the memtable of a file stream is full it is
+//! frozen, and the worker writes it to disk as an immutable sorted run, and merges runs. Entries in newer layers
+//! override older ones. A checkpoint lists the runs and includes the memtable, so that a stream is opened without
+//! reading its messages. After damage the index is rebuilt from the messages.
 
 mod background;
 mod block;
@@ -59,9 +59,9 @@ pub struct SubjectState {
 #[derive(Debug, Clone, Copy)]
 struct Found {
     hash: u64,
-    /// Its entry in the table.
+    /// The subject's row in the memtable.
     entry: Option<u32>,
-    /// Its state, if it has live messages.
+    /// The subject's state, if it has live messages.
     before: Option<SubjectState>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Subjects {
     runs: Vec<Arc<Run>>,
     /// Subjects with live messages.
     live: usize,
-    /// One for all tables, since hashes are passed between them.
+    /// Shared by all tables, since hashes are passed between them.
     hasher: Hasher,
     /// Whether histories are kept, and whether they include all existing messages.
     keeps_histories: bool,
@@ -180,7 +180,7 @@ impl Subjects {
         }
     }
 
-    /// Counts a new last message of `subject`; returns the state before.
+    /// Adds a new last message of `subject`. Returns the subject's previous state.
     pub(crate) fn add(&mut self, subject: &[u8], seq: Seq) -> Result<Option<SubjectState>, Damaged> {
         let mut history = std::mem::take(&mut self.scratch);
         let found = self.look(subject, &mut history)?;
@@ -252,7 +252,7 @@ impl Subjects {
         Ok(())
     }
 
-    /// Memory beside the table, bytes: the frozen one, and indexes of runs.
+    /// Memory apart from the memtable, bytes: the frozen table and the footers of runs.
     pub(crate) fn other_bytes(&self) -> usize {
         let runs: usize = self.runs.iter().map(|run| run.memory_bytes()).sum();
         let frozen = self.frozen.as_ref().map_or(0, |f| f.memory_bytes());

@@ -1,5 +1,5 @@
-//! Rows of a table in memory, in copy-on-write pieces: copying a large table is instant, the copy does not change, and
-//! only pieces changed meanwhile use extra memory. Nothing large is ever moved.
+//! Rows of a memtable, in copy-on-write chunks. Cloning a large table is instant, the clone never changes, and only
+//! chunks modified afterwards take extra memory. No large allocation is ever moved.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::texts::{TextAt, Texts, extend, number, own, place};
 use crate::ids::Seq;
 use crate::order;
 
-/// Rows per piece.
+/// Rows per chunk.
 const PIECE: usize = 512;
 /// Histories are allocated in multiples of this, bytes, so that a growing one is rarely moved.
 const HISTORY_ROOM: u16 = 8;
@@ -51,11 +51,11 @@ impl Entry {
 pub(super) struct Rows {
     pieces: Vec<Arc<Vec<Entry>>>,
     texts: Texts,
-    /// Histories of each piece's rows; rows after the end have none.
+    /// Histories of each chunk's rows; rows after the end have none.
     histories: Vec<Arc<Vec<HistoryAt>>>,
     /// Number of assigned row numbers.
     given: usize,
-    /// Capacity of all pieces, rows.
+    /// Capacity of all chunks, in rows.
     room: usize,
     /// Number of live rows.
     live: usize,
@@ -90,7 +90,7 @@ impl Rows {
         self.text_of(self.entry(n))
     }
 
-    /// Whether row `n` is `subject`, which has this half of a hash.
+    /// Whether row `n` is for `subject`, whose half hash is `hash`.
     pub(super) fn is_of(&self, n: u32, subject: &[u8], hash: u32) -> bool {
         let entry = self.entry(n);
         entry.hash == hash && self.text_of(entry) == subject
@@ -260,7 +260,7 @@ impl Rows {
         self.live * order::ITEM_BYTES
     }
 
-    /// Sum of [`Known::gain`] of the subjects that start with `prefix`.
+    /// Sum of [`LayerEntry::delta`] of the subjects that start with `prefix`.
     pub(super) fn gain(&self, prefix: &[u8]) -> i64 {
         self.iter()
             .filter(|n| self.text(*n).starts_with(prefix))

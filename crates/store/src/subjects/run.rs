@@ -1,5 +1,5 @@
-//! An immutable sorted run of subjects in a file. The index of blocks (first text, offset, sum of everything before)
-//! and a filter of subjects stay in memory, about two bytes per subject. They are also in the file's footer, so that a
+//! An immutable sorted run of subjects in a file. The block index (first text, offset and running message count of each
+//! block) and a Bloom filter stay in memory, about two bytes per subject. They are also in the file's footer, so that a
 //! run is opened without reading any block.
 
 use std::ops::Range;
@@ -53,7 +53,7 @@ impl RunFolder {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Gives new runs numbers after `number`.
+    /// Makes the numbers of new runs start after `number`.
     pub(super) fn number_behind(&self, number: u64) {
         self.next.fetch_max(number.saturating_add(1), Ordering::Relaxed);
     }
@@ -74,12 +74,12 @@ pub(crate) fn run_number(name: &str) -> Option<u64> {
     u64::from_str_radix(number, 16).ok()
 }
 
-/// Start of a block.
+/// Entry of the block index: where a block and its first text start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fence {
     pub(super) text_at: usize,
     pub(super) at: u64,
-    /// Sum of [`Known::gain`] of all blocks before it.
+    /// Sum of [`LayerEntry::delta`] over all earlier blocks.
     pub(super) gain_before: i64,
 }
 
@@ -99,12 +99,12 @@ pub(super) struct Run {
     pub(super) mark: u32,
     /// Whether the file was synced.
     pub(super) durable: AtomicBool,
-    /// Whether a checkpoint names it, or is about to.
+    /// Whether a checkpoint refers to the run, or is about to.
     pub(super) named: AtomicBool,
     pub(super) entries: usize,
 }
 
-/// Properties of a run beside its footer.
+/// A run's file and its properties, apart from the footer.
 pub(super) struct Made {
     pub(super) number: u64,
     pub(super) file: Arc<dyn DiskFile>,
@@ -168,7 +168,7 @@ impl Run {
         self.blocks_before(|first| first <= text).saturating_sub(1)
     }
 
-    /// Reads and verifies block `n`; with `keep`, caches it.
+    /// Reads and verifies block `n`. With `use_cache`, adds it to the cache.
     pub(super) fn block(&self, n: usize, keep: bool) -> Result<Arc<[u8]>, Damaged> {
         let at = self.footer.fences.get(n).ok_or(Damaged)?.at;
         if let Some(block) = self.cache.get((self.cached_as, at)) {
@@ -197,7 +197,7 @@ impl Run {
         Ok(block)
     }
 
-    /// Finds `text`, whose fingerprint is `print`, and writes its history to `history`.
+    /// Looks up `text`, which has this `fingerprint`, and writes its history to `history`.
     pub(super) fn get(
         &self,
         text: &[u8],
@@ -217,7 +217,7 @@ impl Run {
         }))
     }
 
-    /// Sum of [`Known::gain`] of the subjects that start with `prefix`. Reads only two blocks.
+    /// Sum of [`LayerEntry::delta`] of the subjects that start with `prefix`. Reads at most two blocks.
     pub(super) fn gain(&self, prefix: &[u8]) -> Result<i64, Damaged> {
         let start = self.block_of(prefix);
         let end = self.blocks_before(|first| first < prefix || first.starts_with(prefix));

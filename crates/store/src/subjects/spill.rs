@@ -19,12 +19,12 @@ const SIZE_RATIO: usize = 4;
 /// Entries merged per step.
 const MERGE_STEP: usize = 64 * 1024;
 
-/// Why a run was not made.
+/// Why a run could not be written.
 #[derive(Debug)]
 pub(crate) enum SpillError {
-    /// It could not be written.
+    /// An I/O error.
     Write(io::Error),
-    /// Its input is damaged.
+    /// An input run is damaged.
     Damaged,
 }
 

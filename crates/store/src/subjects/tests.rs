@@ -1,4 +1,4 @@
-//! Random changes to subjects in memory and with a table that goes to disk all the time, against a plain map.
+//! Model tests of the subject index against a plain map, in memory and with frequent spills to disk.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -59,7 +59,7 @@ fn take(subjects: &mut Subjects, model: &mut Model, subject: &str, last: bool) {
         None => {
             model.remove(subject);
         }
-        // As the log does after it looked for the last.
+        // The stream does this after searching for the new last message.
         Some(left) if last => subjects.set_last(subject.as_bytes(), Seq(*left)).unwrap(),
         Some(_) => {}
     }
@@ -90,7 +90,7 @@ fn apply(subjects: &mut Subjects, model: &mut Model, worker: &Worker, n: u64, st
     }
 }
 
-/// Makes a checkpoint and returns its subject index, and where it is.
+/// Saves the index as for a checkpoint. Returns its folder and the saved form.
 fn kept(subjects: &mut Subjects, worker: &Worker, settle: bool) -> Option<(RunFolder, SavedSubjects)> {
     let keep = subjects.keep(settle, worker)?;
     let outcome = worker.submit(move || keep.finish(&|synced| synced).unwrap().unwrap());
@@ -101,7 +101,7 @@ fn kept(subjects: &mut Subjects, worker: &Worker, settle: bool) -> Option<(RunFo
     Some((subjects.folder.clone().unwrap(), kept))
 }
 
-/// As a process that knows nothing else finds it.
+/// Restores the index with an empty cache, as a new process would.
 fn recalled(folder: &RunFolder, kept: &SavedSubjects) -> Result<Subjects, PathBuf> {
     let mut subjects = Subjects::new(Some(RunFolder {
         memory: Memory::new(512 * 1024),
@@ -174,7 +174,7 @@ fn name(n: u64) -> String {
     format!("region.{}.device.{:05}.temperature", n % 7, n * 7919 % 20_000)
 }
 
-/// Enough for many blocks, in several runs.
+/// Builds an index with many blocks in several runs.
 fn many(folder: RunFolder, worker: &Worker) -> (Subjects, Model) {
     let mut subjects = Subjects::new(Some(folder));
     let mut model = Model::new();
@@ -225,7 +225,7 @@ fn a_flipped_bit_is_noticed() {
         file.write_at(&mut [std::io::IoSlice::new(&[byte[0] ^ 4])], at)
             .unwrap();
     }
-    // The cache may hold the right answer: another cache has nothing.
+    // Only lookups that read a damaged block fail; a cached block may still answer.
     let wrong = model
         .keys()
         .filter(|s| subjects.get(s.as_bytes()) == Err(Damaged))
@@ -238,8 +238,7 @@ fn a_flipped_bit_is_noticed() {
     assert_eq!(subjects.len(), 0);
 }
 
-/// A run is refused or does not verify, whichever byte of its file is not as it was; a checkpoint that names another run
-/// than the one that is there is as good as none.
+/// Flipping any byte of a run's file is detected, and a checkpoint whose run is missing cannot be restored.
 #[test]
 fn a_flipped_bit_in_a_run_that_a_checkpoint_names_is_noticed() {
     let (disk, worker) = (SimDisk::default(), Worker::start().unwrap());
@@ -275,7 +274,7 @@ fn a_flipped_bit_in_a_run_that_a_checkpoint_names_is_noticed() {
     }
 }
 
-/// With a table too large for the checkpoint, its copy goes to a file that goes when the next checkpoint is there.
+/// A table that is too large to be inline is copied to a run, which becomes obsolete with the next checkpoint.
 #[test]
 fn a_large_table_is_copied_and_the_copy_before_is_given_up() {
     let (disk, worker) = (SimDisk::default(), Worker::start().unwrap());
@@ -289,7 +288,7 @@ fn a_large_table_is_copied_and_the_copy_before_is_given_up() {
     assert!(first.names(0) && !second.names(0) && gone == [folder.path(0)]);
     disk.remove(&gone[0]).unwrap();
     assert_eq!(recalled(&folder, &second).unwrap().len(), subjects.len());
-    // Where little changes it goes to disk for good.
+    // When little changes, the table is spilled instead of copied.
     let (_, settled) = kept(&mut subjects, &worker, true).unwrap();
     let (_, again) = kept(&mut subjects, &worker, true).unwrap();
     assert!(settled.names(2) && again == settled);
@@ -332,7 +331,7 @@ fn dead_texts_are_moved_out() {
     assert!(bytes < 1_600_000, "{bytes}");
 }
 
-/// Whatever the worker is at: a table on its way, a merge, a checkpoint that names what is written.
+/// Covers each state of the worker: writing a table, merging, and with a checkpoint that refers to the output.
 #[test]
 fn reset_removes_unfinished_files() {
     for (tables, names) in [(1, false), (1, true), (9, false), (9, true)] {

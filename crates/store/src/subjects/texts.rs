@@ -1,8 +1,8 @@
-//! Texts of a table in memory, in copy-on-write pieces.
+//! Texts of a memtable, in copy-on-write chunks.
 
 use std::sync::Arc;
 
-/// Size of a piece, unless a single text is longer, bytes.
+/// Size of a chunk, unless a single text is longer, bytes.
 pub(super) const TEXTS_BYTES: usize = 64 * 1024;
 
 pub(super) fn place(n: u32) -> usize {
@@ -26,11 +26,11 @@ pub(super) struct Texts {
     pub(super) pieces: Vec<Arc<Vec<u8>>>,
     /// Bytes in use.
     pub(super) bytes: usize,
-    /// Capacity of all pieces, bytes.
+    /// Capacity of all chunks, bytes.
     pub(super) room: usize,
 }
 
-/// Returns `piece` for changes; if it is shared, first replaces it by a copy of equal capacity.
+/// Returns `chunk` mutably. If it is shared, first replaces it with a copy of equal capacity.
 pub(super) fn own<T: Clone>(piece: &mut Arc<Vec<T>>) -> &mut Vec<T> {
     if Arc::get_mut(piece).is_none() {
         let mut copy = Vec::with_capacity(piece.capacity());
@@ -40,8 +40,7 @@ pub(super) fn own<T: Clone>(piece: &mut Arc<Vec<T>>) -> &mut Vec<T> {
     Arc::make_mut(piece)
 }
 
-/// Appends `items` to a piece whose capacity stays at most `max`, unless `items` alone need more. Returns the added
-/// capacity.
+/// Appends `items` to a chunk, whose capacity grows to at most `max` unless they need more. Returns the added capacity.
 pub(super) fn extend<T: Clone>(piece: &mut Vec<T>, items: &[T], max: usize) -> usize {
     let before = piece.capacity();
     let len = piece.len() + items.len();

@@ -42,12 +42,12 @@ impl Party {
     }
 }
 
-/// The thing to authorize.
+/// The action to authorize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// The party sends a message.
     Publish,
-    /// The party names a reply subject in a message.
+    /// The party sets a reply subject on a message.
     Reply,
     /// The party subscribes, or announces interest.
     Subscribe,
@@ -57,7 +57,7 @@ pub enum Action {
     Announce,
 }
 
-/// Treatment of the subjects with a prefix.
+/// How subjects with a special prefix are authorized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Treatment {
     /// Refused, whatever the permissions.
@@ -66,9 +66,9 @@ enum Treatment {
     Exempt,
     /// Needs no allow entry; deny entries apply.
     Unlisted,
-    /// The reply subject behind the prefix must be allowed. Denying either subject denies it.
+    /// The reply subject after the prefix must be allowed. A deny entry for either subject denies the message.
     GatewayReply,
-    /// Allowed by an entry for the whole subject, or for the topic behind the prefix. Denying either denies it.
+    /// Allowed by an entry for the full subject, or for the topic after the prefix. A deny entry for either denies it.
     MqttTopic,
 }
 
@@ -91,7 +91,7 @@ const TRAFFIC: &[Action] = &[
     Action::Announce,
 ];
 
-/// Every prefix with a treatment of its own; the first matching row counts. None exempts more than nats-server does.
+/// Prefixes with special handling; the first matching row applies. No row exempts more than nats-server does.
 const PREFIXES: [Prefix; 10] = [
     // Servers strip this prefix when routing, which would bypass the permissions for the remaining subject.
     Prefix {
@@ -128,14 +128,14 @@ const PREFIXES: [Prefix; 10] = [
         actions: INTEREST,
         treatment: Treatment::Exempt,
     },
-    // A hub asks for all replies to other clusters at once. The next row checks each message.
+    // A hub subscribes to all gateway replies with one wildcard. The next row checks each message.
     Prefix {
         prefixes: &[GATEWAY_REPLY, b"$GR."],
         parties: &[Party::Leaf],
         actions: INTEREST,
         treatment: Treatment::Exempt,
     },
-    // The message ends up on the subject behind the prefix.
+    // The message is finally delivered on the subject after the prefix.
     Prefix {
         prefixes: &[GATEWAY_REPLY],
         parties: EVERYBODY,
@@ -166,7 +166,7 @@ const PREFIXES: [Prefix; 10] = [
     },
 ];
 
-/// One question to authorize, without its subject.
+/// An authorization request, apart from its subject.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Request<'a> {
     pub(crate) party: Party,
@@ -182,8 +182,8 @@ pub fn is_internal(subject: &[u8]) -> bool {
     prefixes.any(|prefix| subject.starts_with(prefix))
 }
 
-/// Decides whether `party`, with `permissions` (`None` allows everything), may do `action` with `subject`. For a message
-/// that is the subject it is routed on: for a push delivery the deliver subject.
+/// Decides whether `party`, with `permissions` (`None` allows everything), may perform `action` on `subject`. For a
+/// message, `subject` is the one it is routed on: for a push delivery, the deliver subject.
 #[must_use]
 #[inline]
 pub fn decide(
@@ -211,7 +211,7 @@ pub fn decide(
     }
 }
 
-/// The subject behind all gateway reply prefixes of `subject`.
+/// Strips all gateway reply prefixes from `subject`.
 fn behind_gateway_reply(mut subject: &[u8]) -> &[u8] {
     while subject.starts_with(GATEWAY_REPLY)
         && let Some([b'.', rest @ ..]) = subject.get(GATEWAY_REPLY_LEN - 1..)
@@ -240,7 +240,7 @@ fn would_receive(rule: &Rule, subject: &[u8]) -> bool {
 }
 
 impl Request<'_> {
-    /// The treatment of `subject` and the text behind its prefix, if a row of the table applies.
+    /// Returns the treatment of `subject` and the text after its prefix, if a row of `PREFIXES` applies.
     #[inline]
     fn treatment<'s>(&self, subject: &'s [u8]) -> Option<(Treatment, &'s [u8])> {
         if !matches!(subject.first(), Some(b'$' | b'_')) {
@@ -256,7 +256,8 @@ impl Request<'_> {
         })
     }
 
-    /// The lists that apply. A client may name any reply subject: the responder needs the permission to publish there.
+    /// The lists that apply to the action. A client may set any reply subject: it is the responder that needs publish
+    /// permission.
     const fn rules<'p>(&self, permissions: &'p Permissions) -> Option<&'p SubjectRules> {
         match self.action {
             Action::Publish | Action::Announce => Some(&permissions.publish),
@@ -315,11 +316,11 @@ impl Request<'_> {
         }
     }
 
-    /// Whether the allow list, if there is one, admits `subject`.
+    /// Whether the allow list, if there is one, permits `subject`.
     fn is_listed(&self, rules: &SubjectRules, subject: &[u8]) -> bool {
         let Some(allow) = &rules.allow else { return true };
         match (self.party, self.action) {
-            // Their subscriptions lie within the list.
+            // Their subscriptions were already checked against the allow list.
             (Party::Client | Party::SystemClient | Party::Route, Action::Deliver) => true,
             _ if has_empty_token(subject) => false,
             // Wider interest crosses a leaf connection, since each message is checked.

@@ -1,4 +1,4 @@
-//! Login: credentials against the configured directory. A server adds certificates, JWTs and callouts: see `listener.rs`.
+//! Authenticates credentials against the configured users. `listener.rs` adds certificates, JWTs and auth callouts.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::permissions::Permissions;
 use crate::{password, users};
 
-/// Account of users that name no other.
+/// The default account, for users that are not assigned to another.
 pub const GLOBAL_ACCOUNT: &str = "$G";
 /// The system account.
 pub const SYSTEM_ACCOUNT: &str = "$SYS";
@@ -16,7 +16,7 @@ pub const SYSTEM_ACCOUNT: &str = "$SYS";
 pub struct User {
     /// User name; empty for an nkey user.
     pub name: String,
-    /// Public key `U…` of a user that signs instead of having a password.
+    /// Public key (`U…`) of a user that authenticates with an nkey signature instead of a password.
     pub nkey: Option<String>,
     /// Password or bcrypt hash.
     pub password: String,
@@ -24,7 +24,7 @@ pub struct User {
     pub account: String,
     /// Permissions; `None` allows everything.
     pub permissions: Option<Arc<Permissions>>,
-    /// Kinds of connection allowed, in capitals; empty allows all.
+    /// Allowed connection types, in upper case; empty allows all.
     pub connection_types: Vec<String>,
 }
 
@@ -35,9 +35,9 @@ pub struct Directory {
     pub users: HashMap<String, User>,
     /// Users by public key.
     pub nkeys: HashMap<String, User>,
-    /// The one token.
+    /// The authorization token.
     pub token: Option<String>,
-    /// User of connections without credentials.
+    /// The user that connections without credentials log in as.
     pub no_auth_user: Option<String>,
     /// Permissions of connections without a user (by token, or without any authorization).
     pub default_permissions: Option<Arc<Permissions>>,
@@ -56,7 +56,7 @@ pub struct Credentials<'a> {
     pub nkey: Option<&'a str>,
     /// Signature of the nonce by that key, base64.
     pub signature: Option<&'a str>,
-    /// Nonce that the server gave it to sign.
+    /// The nonce that the server sent in `INFO`.
     pub nonce: &'a str,
     /// Whether any other kind (JWT) was presented.
     pub other: bool,
@@ -85,15 +85,15 @@ pub struct Identity {
     pub permissions: Option<Arc<Permissions>>,
 }
 
-/// State of a login after the directory was asked.
+/// The outcome of [`Directory::login`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Login {
-    /// The client is known.
+    /// The client is authenticated.
     Admitted(Identity),
     /// These credentials are refused.
     Refused,
-    /// A hashed password decides. Checking it takes long: do it on a thread that nobody waits for.
+    /// The password must be checked against a hash. That is slow, so run it on a blocking thread.
     Password(PasswordCheck),
 }
 
@@ -114,14 +114,14 @@ impl std::fmt::Debug for PasswordCheck {
 }
 
 impl PasswordCheck {
-    /// Takes between a millisecond and seconds of processor time, as the cost in the hash says. Gives the client's
-    /// identity if the password is right.
+    /// Returns the client's identity if the password is correct. Takes from a millisecond to seconds of CPU time,
+    /// depending on the bcrypt cost.
     #[must_use]
     pub fn run(&self) -> Option<Identity> {
         password::matches(&self.hash, &self.presented).then(|| self.identity.clone())
     }
 
-    /// The identity, if `proven` was a successful check of the same password against the same hash.
+    /// Returns the identity without hashing, if the earlier successful check `proven` had the same password and hash.
     #[must_use]
     pub fn answered_by(&self, proven: &Self) -> Option<Identity> {
         (self.hash == proven.hash && self.presented == proven.presented).then(|| self.identity.clone())
@@ -135,7 +135,7 @@ impl Directory {
         self.token.is_some() || !self.users.is_empty() || !self.nkeys.is_empty()
     }
 
-    /// Whether clients need something to sign.
+    /// Whether clients need a nonce to sign.
     #[must_use]
     pub fn requires_nonce(&self) -> bool {
         !self.nkeys.is_empty()
@@ -158,7 +158,7 @@ impl Directory {
         self.users.get(name?)
     }
 
-    /// The user whom `credentials` name, proven or not.
+    /// The user that `credentials` name. Verifies nothing.
     #[must_use]
     pub fn named(&self, credentials: &Credentials<'_>) -> Option<&User> {
         match credentials.nkey {
@@ -168,14 +168,15 @@ impl Directory {
         }
     }
 
-    /// The identity of a client that presents nothing on a connection of `kind`, where there is a `no_auth_user`.
+    /// Logs in a client without credentials as the `no_auth_user`, if there is one and it allows the connection type
+    /// `kind`.
     #[must_use]
     pub fn login_as_no_auth_user(&self, kind: &str) -> Option<Identity> {
         admit(self.anonymous()?, kind)
     }
 
-    /// Finds the identity of a client that presents `credentials` on a connection of `kind` (`STANDARD`, `WEBSOCKET`…); `None`
-    /// refuses. Checks hashed passwords itself, which takes long: a server asks [`Directory::login`].
+    /// Authenticates `credentials` on a connection of type `kind` (`STANDARD`, `WEBSOCKET`…); `None` means refused.
+    /// Checks hashed passwords inline, which is slow, so servers should use [`Directory::login`].
     #[must_use]
     pub fn authenticate(&self, credentials: &Credentials<'_>, kind: &str) -> Option<Identity> {
         match self.login(credentials, kind) {
@@ -185,8 +186,7 @@ impl Directory {
         }
     }
 
-    /// Finds the identity of a client that presents `credentials` on a connection of `kind`, and leaves the check of a hashed
-    /// password to the caller.
+    /// Authenticates `credentials` on a connection of type `kind`, but leaves checking a hashed password to the caller.
     #[must_use]
     pub fn login(&self, credentials: &Credentials<'_>, kind: &str) -> Login {
         if !self.requires_auth() {
@@ -211,7 +211,7 @@ impl From<Option<Identity>> for Login {
     }
 }
 
-/// Compares a plain secret at once; leaves a hashed one to the caller.
+/// Compares a plain-text secret immediately; returns a `PasswordCheck` for a hashed one.
 pub(crate) fn compare(configured: &str, presented: Option<&str>, identity: Identity) -> Login {
     let presented = presented.unwrap_or_default();
     if password::is_bcrypt(configured) {
@@ -226,7 +226,7 @@ pub(crate) fn compare(configured: &str, presented: Option<&str>, identity: Ident
         .into()
 }
 
-/// The identity of `user`, if connections of `kind` are allowed to it.
+/// The identity of `user`, if it may use the connection type `kind`.
 pub(crate) fn admit(user: &User, kind: &str) -> Option<Identity> {
     if !user.connection_types.is_empty()
         && !user.connection_types.iter().any(|t| t.eq_ignore_ascii_case(kind))
@@ -341,7 +341,7 @@ mod tests {
                 .as_deref(),
             Some("a")
         );
-        // Wrong credentials are refused although clients without any are let in.
+        // Wrong credentials are refused even though clients without credentials are accepted.
         assert!(directory.authenticate(&with("a", "nope"), "STANDARD").is_none());
         assert!(
             directory

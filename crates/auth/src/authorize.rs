@@ -1,5 +1,5 @@
-//! Whether a client may do something: permissions and reserved subjects in one decision. Knows nothing of limits, and nothing
-//! of requests that a client was sent and may answer.
+//! Authorizes a client operation against its permissions and the reserved subjects. Limits and response permissions are
+//! left to the caller.
 
 use crate::access::{Action, Party, decide};
 use crate::permissions::Permissions;
@@ -10,29 +10,29 @@ use crate::permissions::Permissions;
 pub enum Operation {
     /// Publishes to a literal subject.
     Publish,
-    /// Names a reply subject in a message it publishes.
+    /// Sets a reply subject on a published message.
     Reply,
     /// Subscribes to a subject or filter.
     Subscribe,
-    /// Receives a message on a literal subject by a subscription that was [`Verdict::Filtered`].
+    /// Receives a message on a literal subject through a subscription that was [`Verdict::Filtered`].
     Receive,
-    /// A server passes on a message, or interest in it, to another. Reserved subjects are theirs.
+    /// A server forwards a message, or interest in it, to another server. Reserved subjects are allowed.
     Relay,
-    /// A server asks another for messages, on behalf of a subscription.
+    /// A server announces a subscription's interest to another server.
     Announce,
 }
 
-/// The answer to an [`Operation`].
+/// The result of authorizing an [`Operation`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// The client may.
+    /// The operation is allowed.
     Allowed,
     /// The client may subscribe, but each message must pass [`Operation::Receive`].
     Filtered,
-    /// Its permissions say no. A publisher may still do it in answer to a request.
+    /// The permissions deny it. Response permissions may still allow a publish.
     Denied,
-    /// The subject or queue group belongs to the servers: no permission opens it.
+    /// The subject or queue group is reserved for servers, regardless of permissions.
     Reserved,
 }
 
@@ -44,8 +44,8 @@ impl Verdict {
     }
 }
 
-/// Decides whether a client with the permissions of `user` (`None`: everything) may do `operation` with `subject`, for
-/// subscriptions in `queue`.
+/// Decides whether a client with the permissions `user` (`None` allows everything) may perform `operation` on
+/// `subject`. `queue` is the subscription's queue group.
 ///
 /// ```
 /// use natterjack_auth::{Operation, Verdict, authorize};

@@ -1,5 +1,5 @@
-//! Clients by their certificates: names in one against the users of a directory, in nats-server's order (`auth.go`,
-//! `checkClientTLSCertSubject`). Reads no certificate: its names are arguments.
+//! Maps client certificates to users (`verify_and_map`), trying names in nats-server's order (`auth.go`,
+//! `checkClientTLSCertSubject`). The caller parses the certificate and passes in its names.
 
 use std::fmt::Write as _;
 
@@ -17,7 +17,7 @@ const ATTRIBUTES: [(&str, &str); 9] = [
     ("2.5.4.9", "STREET"),
     ("2.5.4.17", "POSTALCODE"),
 ];
-/// Attributes in the order in which Go puts them, whatever the certificate's.
+/// The order in which Go emits attributes, regardless of their order in the certificate.
 const GO_ORDER: [&str; 9] = [
     "2.5.4.6", "2.5.4.8", "2.5.4.7", "2.5.4.9", "2.5.4.17", "2.5.4.10", "2.5.4.11", "2.5.4.3", "2.5.4.5",
 ];
@@ -28,26 +28,26 @@ const DOMAIN_COMPONENT: &str = "0.9.2342.19200300.100.1.25";
 /// An attribute of a certificate's subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attribute {
-    /// Its type, as dotted numbers.
+    /// The attribute type, as a dotted OID.
     pub oid: String,
     /// Its value.
     pub value: String,
 }
 
-/// Names in a certificate, in its order.
+/// The names in a certificate, in certificate order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificateNames {
-    /// E-mail addresses among the alternative names.
+    /// E-mail addresses among the subject alternative names.
     pub emails: Vec<String>,
     /// DNS names.
     pub dns: Vec<String>,
     /// URIs.
     pub uris: Vec<String>,
-    /// The subject: attributes that stand together are one relative name.
+    /// The subject, as a list of relative distinguished names (RDNs).
     pub subject: Vec<Vec<Attribute>>,
 }
 
-/// A distinguished name as it is compared: types in capitals with values.
+/// A distinguished name normalized for comparison: RDNs of (upper-case type, value) pairs.
 type Name = Vec<Vec<(String, String)>>;
 
 impl CertificateNames {
@@ -74,7 +74,7 @@ impl CertificateNames {
         !user.is_empty() && (alternatives.any(|name| name == user) || sequence == user || with_domain == user)
     }
 
-    /// The attributes that Go knows, one relative name for each type.
+    /// The attributes that Go knows, grouped into one RDN per type.
     fn sequence(&self) -> Vec<Vec<&Attribute>> {
         let of_type = |oid: &&str| {
             let mut found: Vec<_> = self.subject.iter().flatten().filter(|a| a.oid == **oid).collect();
@@ -96,7 +96,7 @@ impl CertificateNames {
         components.join(",")
     }
 
-    /// The subject for comparisons, last part first; none where a type has no short name.
+    /// The subject normalized for comparison, last RDN first. `None` if an attribute type has no short name.
     fn name(&self) -> Option<Name> {
         let short = |attribute: &Attribute| {
             let known = ATTRIBUTES.iter().find(|(oid, _)| *oid == attribute.oid);
@@ -109,7 +109,7 @@ impl CertificateNames {
     }
 }
 
-/// Go's text of a sequence of relative names, last first.
+/// Formats an RDN sequence as Go does, last RDN first.
 fn text(names: &[Vec<&Attribute>]) -> String {
     let part = |attributes: &Vec<&Attribute>| {
         let all: Vec<_> = attributes
@@ -140,7 +140,7 @@ fn attribute_text(attribute: &Attribute) -> String {
     text
 }
 
-/// A text as ASN.1 has it, in hexadecimal: a printable string where its letters allow it.
+/// Encodes `value` as DER in hexadecimal: a `PrintableString` if its characters allow, otherwise a `UTF8String`.
 fn encoded(value: &str) -> String {
     let is_printable = |b: u8| b.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&b);
     let tag = if value.bytes().all(is_printable) {
@@ -153,7 +153,7 @@ fn encoded(value: &str) -> String {
     let length = &bytes[bytes.iter().take_while(|b| **b == 0).count().min(bytes.len() - 1)..];
     let long = (value.len() > 127).then(|| 0x80 + length.len());
     for byte in long.into_iter().chain(length.iter().map(|b| usize::from(*b))) {
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _fits = write!(text, "{byte:02x}");
     }
     for byte in value.bytes() {
@@ -162,7 +162,7 @@ fn encoded(value: &str) -> String {
     text
 }
 
-/// Reads a distinguished name as RFC 4514 has it; none if it is no such name. As nats-server's `ldap.ParseDN`.
+/// Parses an RFC 4514 distinguished name like nats-server's `ldap.ParseDN`. Returns `None` if it is invalid.
 fn parse(text: &str) -> Option<Name> {
     let (mut name, mut part) = (Name::new(), Vec::new());
     let (mut kind, mut value, mut spaces) = (String::new(), Vec::new(), 0);
@@ -189,7 +189,7 @@ fn parse(text: &str) -> Option<Name> {
             }
             b'=' => {
                 kind = finished(&mut value, &mut spaces)?.to_uppercase();
-                // Encoded values are not read.
+                // Hex-encoded values are not supported.
                 if bytes.get(at) == Some(&b'#') {
                     return None;
                 }
@@ -220,7 +220,7 @@ fn parse(text: &str) -> Option<Name> {
     Some(name)
 }
 
-/// Whether two relative names have the same attributes, in any order.
+/// Whether two RDNs have the same attributes, in any order.
 fn same_part(a: &[(String, String)], b: &[(String, String)]) -> bool {
     a.len() == b.len() && a.iter().all(|x| b.contains(x)) && b.iter().all(|x| a.contains(x))
 }
@@ -229,7 +229,7 @@ fn same(a: &Name, b: &Name) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_part(a, b))
 }
 
-/// Whether two names have the same parts, in any order.
+/// Whether two distinguished names have the same RDNs, in any order.
 fn same_parts(a: &Name, b: &Name) -> bool {
     let mut left: Vec<_> = b.iter().collect();
     a.len() == b.len()
@@ -240,8 +240,8 @@ fn same_parts(a: &Name, b: &Name) -> bool {
 }
 
 impl Directory {
-    /// Finds the user that a certificate with `names` maps to on a connection of `kind`, and the name that decided, in the
-    /// words of nats-server's log.
+    /// Finds the user that a certificate with `names` maps to on a connection of type `kind`. Also returns which name
+    /// matched, as nats-server logs it.
     ///
     /// ```
     /// use natterjack_auth::{CertificateNames, Directory, User};

@@ -1,9 +1,9 @@
-//! Credentials files: a user's JWT and the seed of its nkey in one text. Reads no file.
+//! Parses credentials (`.creds`) files, which hold a user JWT and an nkey seed. Does no I/O.
 
 use data_encoding::BASE64URL_NOPAD;
 use nkeys::KeyPair;
 
-/// Why credentials are of no use. Never repeats any of them.
+/// Why credentials are unusable. The messages never contain secrets.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CredsError {
     /// The text has no JWT.
@@ -12,12 +12,12 @@ pub enum CredsError {
     /// The text has no seed.
     #[error("no nkey seed in the credentials")]
     NoSeed,
-    /// The seed is none.
+    /// The seed is invalid.
     #[error("invalid nkey seed: {0}")]
     Seed(String),
 }
 
-/// Takes JWT and seed out of the text of a credentials file.
+/// Extracts the JWT and the seed from the contents of a credentials file.
 ///
 /// # Errors
 /// [`CredsError`] when either is missing.
@@ -34,10 +34,10 @@ pub fn parse(text: &str) -> Result<(&str, &str), CredsError> {
     Ok((jwt, seed))
 }
 
-/// Signs `nonce`: gives the public key of `seed` and its signature in base64.
+/// Signs `nonce` with `seed`. Returns the public key and the base64 signature.
 ///
 /// # Errors
-/// [`CredsError::Seed`] when `seed` is none.
+/// [`CredsError::Seed`] if `seed` is invalid.
 pub fn sign(seed: &str, nonce: &str) -> Result<(String, String), CredsError> {
     let wrong = |error: nkeys::error::Error| CredsError::Seed(error.to_string());
     let pair = KeyPair::from_seed(seed.trim()).map_err(wrong)?;

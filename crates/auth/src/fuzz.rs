@@ -1,4 +1,4 @@
-//! Entry points for fuzzers: any token or key that a client could send is refused or read, and never panics.
+//! Fuzz targets: any JWT or key that a client could send is parsed or rejected without a panic.
 
 use nkeys::{KeyPair, KeyPairType};
 use serde_json::{Map, Value};
@@ -7,14 +7,14 @@ use crate::jwt::{AccountClaims, Claims, Moment, OperatorClaims, Presented, Trust
 use crate::jwt::{decode, decode_any, encode, in_text};
 use crate::{creds, nkey};
 
-/// The present of all runs, in seconds.
+/// The fixed current time, in Unix seconds.
 const NOW: i64 = 1_800_000_000;
 
 fn key(kind: KeyPairType) -> KeyPair {
     KeyPair::new_from_raw(kind, [1; 32]).expect("32 bytes make a key")
 }
 
-/// Reads `input` as a token, without a check of who signed it.
+/// Decodes `input` as a JWT, without checking that its issuer is trusted.
 pub fn token(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let text = in_text(&text);
@@ -28,7 +28,7 @@ pub fn token(input: &[u8]) {
     );
 }
 
-/// Reads `input` as a public key, and as a signature by it.
+/// Parses `input` as a public key and as a signature.
 pub fn public_key(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let kinds = [
@@ -46,7 +46,7 @@ pub fn public_key(input: &[u8]) {
     let _refused = nkey::is_curve(&text);
 }
 
-/// Reads `input` as a file of credentials, and signs with what it holds.
+/// Parses `input` as a credentials file, and signs with its seed.
 pub fn credentials(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     if let Ok((token, seed)) = creds::parse(&text) {
@@ -67,7 +67,8 @@ pub fn credentials(input: &[u8]) {
     }
 }
 
-/// Takes `input` for the claims of an account and of a user of it, as if trusted keys had signed them, and logs the user in.
+/// Uses `input` as the claims of an account and of one of its users, signs both with trusted keys, and logs the user
+/// in.
 pub fn claims(input: &[u8]) {
     let Ok(Value::Object(nats)) = serde_json::from_slice(input) else {
         return;
@@ -105,7 +106,7 @@ pub fn claims(input: &[u8]) {
     let _refused = trust.enter(&client, &Moment::at(NOW, &|_| Some(1)));
 }
 
-/// Does all of it.
+/// Runs all targets.
 pub fn fuzz_one(input: &[u8]) {
     token(input);
     public_key(input);
@@ -130,7 +131,7 @@ mod tests {
         assert!(files >= 8, "the corpus has {files} files");
     }
 
-    /// A part of claims: fields that they have, with values that they may not have.
+    /// Generates claims with real field names and arbitrary values.
     fn value() -> impl Strategy<Value = Value> {
         let leaf = prop_oneof![
             Just(Value::Null),

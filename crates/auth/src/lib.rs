@@ -1,4 +1,5 @@
-//! Identities and permissions of NATS clients. Decisions only: no sockets, no files, no clock; entropy is an argument.
+//! Authentication and authorization of NATS clients. Sans-IO: no sockets, files or clock, and the caller supplies the
+//! entropy.
 //!
 //! ```
 //! use natterjack_auth::{Credentials, Directory, Permissions, Rule, SubjectRules};

@@ -1,8 +1,9 @@
 //! The login decision for every listener: clients, WebSocket, MQTT, leaf nodes, routes and gateways.
 //!
-//! [`Listener::log_in`] never waits. Where a password hash must be checked or an auth callout asked, it says so; the caller
-//! adds the result to the connection's [`Evidence`] and asks again. Revalidating a connection is the same call with the
-//! new configuration and the old evidence, so nothing slow is repeated unless the change makes the evidence worthless.
+//! [`Listener::log_in`] never blocks. If a password hash must be checked or an auth callout made, it returns that as
+//! the next [`Step`]; the caller adds the result to the connection's [`Evidence`] and calls again. Revalidating a
+//! connection is the same call with the new configuration and the old evidence, so slow steps are repeated only if the
+//! change invalidates their result.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::{CertificateNames, Credentials, Identity, Login, PasswordCheck};
 pub struct Listener<'a> {
     /// The configured users.
     pub users: &'a Users,
-    /// Operators and accounts, where users come with a JWT instead.
+    /// Trusted operators and accounts, in operator mode.
     pub trust: Option<&'a Trust>,
     /// The configured auth callout.
     pub callout: Option<&'a Arc<Callout>>,
@@ -37,22 +38,22 @@ impl std::fmt::Debug for Listener<'_> {
 /// Everything that a connection presents.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Attempt<'a> {
-    /// Its type, as `allowed_connection_types` names it.
+    /// The connection type, as named in `allowed_connection_types`.
     pub kind: &'a str,
-    /// The fields of its CONNECT.
+    /// The credentials from `CONNECT`.
     pub credentials: Credentials<'a>,
-    /// Its user JWT.
+    /// The user JWT.
     pub jwt: Option<&'a str>,
     /// A proxy's signature of the nonce.
     pub proxy_signature: Option<&'a str>,
-    /// The names in its certificate, if TLS has verified one.
+    /// The names in the client certificate, if TLS has verified one.
     pub certificate: Option<&'a CertificateNames>,
-    /// Its address.
+    /// The client's IP address.
     pub address: Option<IpAddr>,
 }
 
 impl Attempt<'_> {
-    /// The attempt as the rules for JWTs see it.
+    /// The parts of the attempt that JWT login needs.
     #[must_use]
     pub const fn presented(&self, evidence: &Evidence) -> Presented<'_> {
         Presented {
@@ -69,20 +70,21 @@ impl Attempt<'_> {
 /// Results of earlier steps for one set of credentials.
 #[derive(Debug, Clone, Default)]
 pub struct Evidence {
-    /// The proxy that the connection comes through.
+    /// Whether the connection comes through a trusted proxy.
     pub passage: Passage,
     /// The user that `verify_and_map` found for the client certificate, and the certificate field that matched.
     pub certified: Option<(String, &'static str)>,
     /// The last check of a hashed password, and whether the password was right.
     pub password: Option<(PasswordCheck, bool)>,
-    /// The answer of the auth callout.
+    /// The verified auth callout response.
     pub approval: Option<Arc<Approval>>,
     /// The verified user JWT, and whether it is a sentinel that only triggers an auth callout.
     token: Option<(Arc<Admission>, bool)>,
 }
 
 impl Evidence {
-    /// Drops everything that must not count for other credentials. A password check names the password that it is for.
+    /// Drops all results that do not carry over to other credentials. The password check stays, since it records its
+    /// password.
     pub fn reset(&mut self) {
         *self = Self {
             password: self.password.take(),
@@ -96,9 +98,9 @@ impl Evidence {
 pub struct Grant {
     /// User, account and permissions.
     pub identity: Identity,
-    /// The user's JWT, if that decided.
+    /// The verified user JWT, if the login was by JWT.
     pub admission: Option<Arc<Admission>>,
-    /// The answer of the auth callout, if that decided.
+    /// The callout response, if the login was by auth callout.
     pub approval: Option<Arc<Approval>>,
 }
 
@@ -111,7 +113,7 @@ impl Grant {
         }
     }
 
-    /// When the connection has to end.
+    /// When the connection expires.
     #[must_use]
     pub fn expires(&self) -> Option<Expiry> {
         let approved = || self.approval.as_ref()?.expires;
@@ -127,13 +129,13 @@ pub enum Denial {
     /// The user is unknown, or has not proven its identity.
     #[error("credentials not valid")]
     Credentials,
-    /// The certificate names the user, and there is none.
+    /// The user must be mapped from a client certificate, but none was presented.
     #[error("User required in cert, no TLS connection state")]
     NoCertificate,
     /// The certificate maps to no user.
     #[error("User in cert, not found")]
     UnknownCertificate,
-    /// The proxy that has signed is not trusted.
+    /// The proxy signature is not from a trusted proxy.
     #[error("proxy is not trusted")]
     UntrustedProxy,
     /// The user must come through a trusted proxy.
@@ -154,15 +156,15 @@ pub enum Step {
     Admit(Grant),
     /// The connection is refused.
     Refuse(Denial),
-    /// Run this slow check, put the result into [`Evidence::password`], and ask again.
+    /// Run this slow check, store the result in [`Evidence::password`], and call again.
     Check(PasswordCheck),
-    /// Ask this service, put its approval into [`Evidence::approval`], and ask again. In operator mode the request
+    /// Call this service, store its approval in [`Evidence::approval`], and call again. In operator mode the request
     /// describes the client's own JWT.
     Ask(Service, Option<Arc<Admission>>),
 }
 
 impl Listener<'_> {
-    /// Decides about `attempt`, as far as `evidence` allows.
+    /// Returns the next step for `attempt`, given the results in `evidence`.
     pub fn log_in(&self, attempt: &Attempt<'_>, evidence: &mut Evidence, now: &Moment<'_>) -> Step {
         evidence.passage = self
             .proxies
@@ -205,7 +207,7 @@ impl Listener<'_> {
             decider => decider.unwrap_or(Decider::Directory),
         };
         if !evidence.passage.is_trusted() && users.needs_proxy(self.proxies, user) {
-            // nats-server asks the service all the same, so that it sees every attempt.
+            // nats-server still calls the service, so that it sees every attempt.
             return match self.callout {
                 Some(callout) if decider == Decider::Service && evidence.approval.is_none() => {
                     Step::Ask(Service::Configured(Arc::clone(callout)), None)
@@ -238,7 +240,7 @@ impl Listener<'_> {
         }
     }
 
-    /// An approval of the configured service counts until the service or the account's defaults change.
+    /// An approval from the configured service stays valid until the service or the account's defaults change.
     fn by_callout(&self, callout: &Arc<Callout>, evidence: &Evidence) -> Step {
         let service = Service::Configured(Arc::clone(callout));
         match &evidence.approval {
@@ -284,7 +286,7 @@ impl Listener<'_> {
     }
 }
 
-/// Verifies the JWT of `attempt`, unless its account is as it was at the last check.
+/// Verifies the JWT of `attempt`, unless its account is unchanged since the last check.
 fn verified(
     trust: &Trust,
     attempt: &Attempt<'_>,

@@ -1,12 +1,12 @@
-//! Public keys that name servers and users, and what they have signed. Wraps the `nkeys` crate; entropy is an argument.
+//! Nkeys: public keys, signatures and encryption. Wraps the `nkeys` crate; the caller supplies the entropy.
 
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use nkeys::{KeyPair, KeyPairType, XKey};
 
-/// The public key `N…` of a server, from 32 random bytes.
+/// Derives a server's public key (`N…`) from 32 random bytes.
 ///
 /// # Errors
-/// When the library refuses the entropy.
+/// If `nkeys` rejects the entropy.
 pub fn server_id(entropy: [u8; 32]) -> Result<String, nkeys::error::Error> {
     Ok(KeyPair::new_from_raw(KeyPairType::Server, entropy)?.public_key())
 }
@@ -23,7 +23,7 @@ pub fn nonce(entropy: [u8; 11]) -> String {
     BASE64URL_NOPAD.encode(&entropy)
 }
 
-/// The secret keys of a server, new at each start: one signs, the other seals.
+/// A server's private keys, generated at each start: a signing key and a curve key for encryption.
 pub struct ServerKeys {
     pair: KeyPair,
     curve: XKey,
@@ -38,10 +38,10 @@ impl std::fmt::Debug for ServerKeys {
 }
 
 impl ServerKeys {
-    /// Keys from random bytes.
+    /// Derives the keys from random bytes.
     ///
     /// # Errors
-    /// When the library refuses the entropy.
+    /// If `nkeys` rejects the entropy.
     pub fn new(entropy: [u8; 32], curve_entropy: [u8; 32]) -> Result<Self, nkeys::error::Error> {
         Ok(Self {
             pair: KeyPair::new_from_raw(KeyPairType::Server, entropy)?,
@@ -65,7 +65,7 @@ impl ServerKeys {
         &self.pair
     }
 
-    /// Seals `text` for the owner of the public curve key `to`.
+    /// Encrypts `text` for the owner of the public curve key `to`.
     pub(crate) fn seal(
         &self,
         text: &[u8],
@@ -76,16 +76,16 @@ impl ServerKeys {
         self.curve.seal_with_nonce(text, &to, entropy.into())
     }
 
-    /// Opens what the owner of the public curve key `from` has sealed for this server.
+    /// Decrypts a message that the owner of the public curve key `from` encrypted for this server.
     pub(crate) fn open(&self, sealed: &[u8], from: &str) -> Result<Vec<u8>, nkeys::error::Error> {
         self.curve.open(sealed, &XKey::from_public_key(from)?)
     }
 }
 
-/// The public key `U…` of a user, from 32 random bytes.
+/// Derives a user's public key (`U…`) from 32 random bytes.
 ///
 /// # Errors
-/// When the library refuses the entropy.
+/// If `nkeys` rejects the entropy.
 pub(crate) fn user_key(entropy: [u8; 32]) -> Result<String, nkeys::error::Error> {
     Ok(KeyPair::new_from_raw(KeyPairType::User, entropy)?.public_key())
 }
@@ -130,7 +130,7 @@ pub fn is_curve(key: &str) -> bool {
     XKey::from_public_key(key).is_ok()
 }
 
-/// Whether `signature`, in either alphabet of base64, is that of `nonce` by the owner of `key`.
+/// Whether `signature`, in standard or URL-safe base64, is a valid signature of `nonce` by `key`.
 #[must_use]
 pub fn has_signed(key: &str, nonce: &str, signature: &str) -> bool {
     let signature = BASE64URL_NOPAD

@@ -9,14 +9,14 @@ pub fn is_bcrypt(configured: &str) -> bool {
     BCRYPT.iter().any(|prefix| configured.starts_with(prefix))
 }
 
-/// Whether `presented` is the secret that `configured` stands for.
+/// Whether `presented` matches `configured`, which is a plain-text secret or a bcrypt hash.
 #[must_use]
 pub fn matches(configured: &str, presented: &str) -> bool {
     if is_bcrypt(configured) {
         return bcrypt::verify(presented, configured).unwrap_or(false);
     }
     let (a, b) = (configured.as_bytes(), presented.as_bytes());
-    // The length is no secret. Every byte is compared, so that the time tells nothing.
+    // The length is not secret. Compare every byte, so that timing does not reveal where they differ.
     let mut differing = u8::from(a.len() != b.len());
     for (n, byte) in b.iter().enumerate() {
         differing |= byte ^ a.get(n).copied().unwrap_or(0);

@@ -1,5 +1,5 @@
-//! Permissions of users. A subject is allowed when an allow entry covers it, or there is no allow list, and no deny entry
-//! touches it.
+//! User permissions. A subject is allowed if an allow entry covers it, or there is no allow list, and no deny entry
+//! matches it.
 
 use natterjack_subject::{Filter, SubjectError};
 
@@ -25,7 +25,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Reads `subject` or `subject queue`.
+    /// Parses `subject` or `subject queue`.
     ///
     /// # Errors
     /// [`SubjectError`] when either part is not valid.
@@ -40,12 +40,12 @@ impl Rule {
     }
 }
 
-/// Permission to answer requests that were delivered.
+/// Permission to respond to requests that the client has received (`allow_responses`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ResponseRules {
-    /// Replies to one request; negative is unlimited.
+    /// Maximum responses per request; negative is unlimited.
     pub max: i64,
-    /// How long a request may be answered, nanoseconds; negative is for ever.
+    /// How long a request may be answered, in nanoseconds; negative is unlimited.
     pub expires_ns: i64,
 }
 
@@ -59,14 +59,14 @@ impl Default for ResponseRules {
     }
 }
 
-/// All a user may do.
+/// The permissions of a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Permissions {
-    /// Publishing.
+    /// Publish permissions.
     pub publish: SubjectRules,
-    /// Subscribing.
+    /// Subscribe permissions.
     pub subscribe: SubjectRules,
-    /// Answering.
+    /// Response permissions.
     pub responses: Option<ResponseRules>,
 }
 
@@ -75,7 +75,7 @@ pub struct Permissions {
 pub enum SubscribeVerdict {
     /// Allowed.
     Allowed,
-    /// Allowed, but messages on denied subjects must be kept from it.
+    /// Allowed, but messages on denied subjects must be filtered out.
     Filtered,
     /// Denied.
     Denied,

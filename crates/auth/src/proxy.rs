@@ -1,4 +1,4 @@
-//! Trusted proxies: they sign the nonce that their client was given, and some clients must come through one.
+//! Trusted proxies. A proxy signs the nonce sent to its client, and users can be required to connect through one.
 
 use std::collections::BTreeSet;
 
@@ -11,9 +11,10 @@ use crate::nkey;
 pub struct Proxies {
     /// Public keys of the proxies.
     pub trusted: Vec<String>,
-    /// Whether clients with the token, or with the name of the single user, must come through one.
+    /// Whether clients that use the token, or the single user of the `authorization` block, must connect through a
+    /// proxy.
     pub is_required: bool,
-    /// Other users, by name or key, who must come through one.
+    /// Other users, by name or nkey, that must connect through a proxy.
     pub users: BTreeSet<String>,
 }
 
@@ -26,12 +27,12 @@ pub enum Passage {
     Direct,
     /// Through the trusted proxy with this key.
     Trusted(String),
-    /// Through one that is not trusted.
+    /// Through a proxy that is not trusted.
     Untrusted,
 }
 
 impl Passage {
-    /// Whether a trusted proxy stands for the client.
+    /// Whether the client connects through a trusted proxy.
     #[must_use]
     pub const fn is_trusted(&self) -> bool {
         matches!(self, Self::Trusted(_))
@@ -39,7 +40,7 @@ impl Passage {
 }
 
 impl Proxies {
-    /// Finds the proxy that has signed `nonce`. Where no proxy is trusted, signatures are ignored.
+    /// Finds the proxy that signed `nonce`. If there are no trusted proxies, signatures are ignored.
     #[must_use]
     pub fn passage(&self, nonce: &str, signature: Option<&str>) -> Passage {
         let Some(signature) = signature.filter(|text| !text.is_empty() && !self.trusted.is_empty()) else {

@@ -6,7 +6,7 @@ use crate::authenticate::{admit, compare};
 use crate::proxy::Proxies;
 use crate::{CertificateNames, Credentials, Directory, Identity, Login, Permissions, User, nkey};
 
-/// How a user authenticates. Users with a JWT have no record: the token is one.
+/// How a user authenticates. JWT users have no record here: the JWT is their record.
 #[derive(Clone, Copy)]
 pub(crate) enum Method<'a> {
     /// By name and password, which may be hashed or empty.
@@ -15,7 +15,7 @@ pub(crate) enum Method<'a> {
     Token(&'a str),
     /// By signing the nonce with this key.
     Nkey(&'a str),
-    /// By a verified certificate. There is no secret that a typed name could be compared with.
+    /// By a verified certificate. The user has no secret, so logging in by name alone must fail.
     Certificate,
 }
 
@@ -60,14 +60,14 @@ impl Record<'_> {
                     .then_some(identity)
                     .into()
             }
-            // As in nats-server, a password beside the certificate is a wrong one.
+            // As in nats-server, a password sent along with the certificate counts as wrong.
             (Method::Certificate, Claim::Certificate) => compare("", credentials.password, identity),
             (Method::Certificate, Claim::Credentials) => Login::Refused,
         }
     }
 }
 
-/// The record that `credentials` name in `directory`. Users in `certified` authenticate by certificate.
+/// Finds the record that `credentials` name in `directory`. Users in `certified` authenticate by certificate.
 pub(crate) fn claimed<'a>(
     directory: &'a Directory,
     certified: &HashSet<String>,
@@ -109,7 +109,7 @@ fn record<'a>(user: &'a User, certified: &HashSet<String>, claim: Claim) -> Reco
     }
 }
 
-/// The servers that their certificates admit on a route or gateway listener.
+/// The certificate names that a route or gateway listener accepts.
 #[derive(Debug, Clone, Default)]
 pub struct KnownServers {
     /// The user that `verify_and_map` expects a certificate to name.
@@ -141,20 +141,21 @@ pub struct Users {
     pub(crate) directory: Directory,
     /// Name of the `user` of an `authorization` block, as opposed to those in lists.
     single: Option<String>,
-    /// Connection types on which the certificate names the user.
+    /// Connection types on which the user is mapped from the certificate.
     mapped: Vec<&'static str>,
     /// Names of the users whose method is [`Method::Certificate`].
     certified: HashSet<String>,
-    /// Set where only their certificates admit other servers.
+    /// Set if other servers are authenticated by certificate alone.
     pub(crate) servers: Option<KnownServers>,
 }
 
 impl Users {
-    /// The users of `directory`, of which `single` stands outside of any list.
+    /// The users of `directory`. `single` is the `user` of an `authorization` block, as opposed to those in a `users`
+    /// list.
     ///
-    /// `mapped` has the connection types, of all listeners that share these users, on which the certificate names the user.
-    /// A user without a password who may connect by one of them needs its certificate on every listener, except where it is
-    /// the `no_auth_user`. As in nats-server, nothing is mapped without a list.
+    /// `mapped` lists the connection types, across all listeners that share these users, on which the user is mapped
+    /// from the certificate. A user without a password who may use one of those types needs its certificate on every
+    /// listener, unless it is the `no_auth_user`. As in nats-server, nothing is mapped without a `users` list.
     #[must_use]
     pub fn new(directory: Directory, single: Option<&str>, mut mapped: Vec<&'static str>) -> Self {
         if directory.users.keys().all(|name| Some(name.as_str()) == single) {
@@ -175,7 +176,7 @@ impl Users {
         }
     }
 
-    /// Other servers, admitted by their certificates alone.
+    /// For a listener that authenticates other servers by certificate alone.
     #[must_use]
     pub fn servers(servers: KnownServers) -> Self {
         Self {
@@ -220,7 +221,7 @@ impl Users {
         self.directory.users.values()
     }
 
-    /// Whether the certificate names the user of a connection. A key of the client's own comes first, as in nats-server.
+    /// Whether the connection's user is mapped from its certificate. As in nats-server, an nkey takes precedence.
     pub(crate) fn maps(&self, credentials: &Credentials<'_>, kind: &str) -> bool {
         let directory = &self.directory;
         self.mapped.contains(&kind) && (credentials.nkey.is_none() || directory.nkeys.is_empty())

@@ -1,18 +1,19 @@
-//! A place in the text, and the few questions every rule asks of it. Knows no rule of the language.
+//! A position in the input, with primitives to peek and skip. The grammar is in `lex` and `parse`.
 //!
-//! The end of the text reads as NUL, because nats-server cannot tell the two apart either.
+//! The end of the input reads as NUL, because nats-server cannot tell the two apart either.
 
 use crate::error::Error;
 
-/// Stands for the end of the text.
+/// Marks the end of the input.
 pub(crate) const END: char = '\0';
 
-/// Why reading stops early.
+/// Why parsing stops early.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The text ended where nats-server takes that for the end of the configuration, with so many bytes of a string read.
+    /// The input ended at a point where nats-server accepts that as the end of the configuration. Holds the number of
+    /// bytes read of an unfinished string.
     End(usize),
-    /// The text is refused.
+    /// The input is invalid.
     Refused(Error),
 }
 
@@ -22,7 +23,7 @@ impl From<Error> for Stop {
     }
 }
 
-/// A place in the text.
+/// A position in the input.
 #[derive(Debug, Clone)]
 pub(crate) struct Cursor<'a> {
     text: &'a str,
@@ -31,13 +32,12 @@ pub(crate) struct Cursor<'a> {
     line_start: usize,
 }
 
-/// A blank inside a line. The no-break space comes with text that was copied from a web page; to nats-server it belongs to
-/// the value, where nobody sees it.
+/// Whether `c` is white space within a line. This includes the no-break space of text pasted from web pages, which
+/// nats-server would make an invisible part of the value.
 pub(crate) const fn is_blank(c: char) -> bool {
     matches!(c, '\t' | ' ' | '\u{a0}')
 }
 
-/// An end of line.
 pub(crate) const fn is_newline(c: char) -> bool {
     matches!(c, '\n' | '\r')
 }
@@ -57,7 +57,7 @@ impl<'a> Cursor<'a> {
         self.text[self.at..].chars().next().unwrap_or(END)
     }
 
-    /// Takes the next character; at the end stays there and gives [`END`].
+    /// Consumes the next character. At the end of the input, returns [`END`] without moving.
     pub(crate) fn bump(&mut self) -> char {
         let Some(c) = self.text[self.at..].chars().next() else {
             return END;
@@ -79,12 +79,12 @@ impl<'a> Cursor<'a> {
         self.at
     }
 
-    /// The text from `start` to here.
+    /// The text from `start` to the cursor.
     pub(crate) fn since(&self, start: usize) -> &'a str {
         &self.text[start..self.at]
     }
 
-    /// The last two bytes, for an error about an escape that is no hexadecimal number.
+    /// The last two bytes consumed, for the error about an invalid `\x` escape.
     pub(crate) fn last_two_bytes(&self) -> &'a [u8] {
         &self.text.as_bytes()[self.at.saturating_sub(2)..self.at]
     }
@@ -94,7 +94,7 @@ impl<'a> Cursor<'a> {
         self.line
     }
 
-    /// Column, counted as in [`crate::Position`]: the line end before counts as column 0, except in the first line.
+    /// The column, counted as in [`crate::Position`]: except on the first line, the preceding newline is column 0.
     pub(crate) const fn column(&self) -> usize {
         self.at - self.line_start
     }
@@ -106,21 +106,21 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Takes blanks inside the line.
+    /// Skips white space within the line.
     pub(crate) fn skip_blanks(&mut self) {
         while is_blank(self.peek()) {
             self.bump();
         }
     }
 
-    /// Takes white space, line ends included.
+    /// Skips white space, including newlines.
     pub(crate) fn skip_space(&mut self) {
         while self.peek().is_whitespace() {
             self.bump();
         }
     }
 
-    /// Takes a comment up to its line end, if one starts here.
+    /// Skips a comment up to its newline. Returns whether there was one.
     pub(crate) fn skip_comment(&mut self) -> bool {
         if self.peek() != '#' && !self.text[self.at..].starts_with("//") {
             return false;
@@ -131,7 +131,7 @@ impl<'a> Cursor<'a> {
         true
     }
 
-    /// Takes everything up to `quote`, which stays. False if the text ends before.
+    /// Advances to `quote` without consuming it. Returns `false` if the input ends first.
     pub(crate) fn until(&mut self, quote: char) -> bool {
         while self.peek() != quote {
             if self.peek() == END {
@@ -143,7 +143,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// A character as nats-server shows it in an error.
+/// Formats a character as nats-server does in errors.
 pub(crate) fn shown(c: char) -> String {
     if c == '\n' { "\\n".into() } else { c.into() }
 }

@@ -1,10 +1,10 @@
-//! Bytes of a file to text, whatever editor saved it. Knows nothing of the language.
+//! Decodes the bytes of a configuration file as UTF-8 or UTF-16.
 
-/// Stands for bytes that are no text. The parser refuses it in keys and values, and reads over it in comments.
+/// Replaces invalid bytes. The parser rejects it in keys and values, and ignores it in comments.
 pub(crate) const UNREADABLE: char = char::REPLACEMENT_CHARACTER;
 
-/// The text in `bytes`: UTF-8, or UTF-16 where a byte-order mark says so. The mark itself goes. Bytes that are no text
-/// become U+FFFD, which [`parse`](crate::parse()) refuses with its line unless it stands in a comment.
+/// Decodes `bytes` as UTF-8, or as UTF-16 if there is a byte-order mark for it. The mark is removed. Invalid bytes
+/// become U+FFFD, which [`parse`](crate::parse()) rejects with a line number, except in comments.
 ///
 /// ```
 /// use natterjack_conf::decode;

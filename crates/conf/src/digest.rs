@@ -1,4 +1,4 @@
-//! The digest of a configuration: a hash of its tree as JSON. Writes JSON only for that and for comparing trees.
+//! The configuration digest: a hash of the tree as JSON. The JSON is only used for that and for comparing trees.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,8 @@ use sha2::{Digest, Sha256};
 use crate::number::float_json;
 use crate::value::{Kind, Value};
 
-/// The digest nats-server shows for a configuration (`conf/parse.go`, `ParseFileWithChecksDigest`): `sha256:` and the hash of
-/// its tree as JSON with sorted keys and a line end. Values that only served as variables are part of it.
+/// Computes the digest that nats-server reports (`conf/parse.go`, `ParseFileWithChecksDigest`): `sha256:` and the hash
+/// of the tree as JSON with sorted keys and a final newline. Values that only serve as variables are included.
 #[must_use]
 pub fn digest(tree: &BTreeMap<String, Value>) -> String {
     let mut text = json(tree);
@@ -70,7 +70,7 @@ fn push_text(out: &mut String, text: &str) {
             '\t' => out.push_str("\\t"),
             '\u{8}' => out.push_str("\\b"),
             '\u{c}' => out.push_str("\\f"),
-            // Go escapes what could end a script in a page.
+            // Go's encoder escapes these so that JSON is safe inside an HTML script.
             '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..='\u{1f}' => {
                 out.push_str(&format!("\\u{:04x}", c as u32));
             }

@@ -1,10 +1,10 @@
-//! Why a configuration text is refused, in nats-server's words. Never prints anything itself.
+//! Parse errors, with nats-server's texts.
 
-/// A refusal. Displayed as nats-server prints it behind the program's name.
+/// A parse error. It displays as nats-server prints it after the program name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The text breaks the syntax.
+    /// A syntax error.
     #[error("Parse error on line {line}: '{text}'")]
     Syntax {
         /// Line, from 1.
@@ -12,10 +12,10 @@ pub enum Error {
         /// The error.
         text: String,
     },
-    /// A number or date that has the right form but no value; nats-server names no line for these.
+    /// A well-formed number or date that is out of range. nats-server reports no line for these.
     #[error("{0}")]
     Value(String),
-    /// The text ends behind a key.
+    /// The input ends after a key.
     #[error("config is invalid ({file}:{line}:{column})")]
     Incomplete {
         /// The file.
@@ -33,7 +33,7 @@ pub enum Error {
         /// Line, from 1.
         line: usize,
     },
-    /// A variable of the environment whose text is no value.
+    /// An environment variable that cannot be parsed as a value.
     #[error("variable reference for '{name}' on line {line} could not be parsed: {reason}")]
     Environment {
         /// Its name.
@@ -43,7 +43,7 @@ pub enum Error {
         /// The error in the text.
         reason: Box<Self>,
     },
-    /// A variable of the environment that refers to itself.
+    /// An environment variable that refers to itself.
     #[error("variable reference cycle for '{name}'")]
     Cycle {
         /// Its name.
@@ -52,7 +52,7 @@ pub enum Error {
     /// An included file that cannot be read or parsed.
     #[error("error parsing include file '{path}', {reason}")]
     Include {
-        /// As written.
+        /// The path as written.
         path: String,
         /// The error.
         reason: String,

@@ -1,7 +1,7 @@
-//! Characters to scalars: strings, numbers, dates, variables. Knows no structure and keeps no tree.
+//! Lexes scalars: strings, numbers, dates and variables. Maps and lists are parsed elsewhere.
 //!
-//! Which bare word is a number, a date or a string follows nats-server's lexer (`conf/lex.go`) also where that is odd:
-//! `[1]` is a list that never ends, because a `]` right behind digits belongs to a bare string.
+//! Bare words are classified as by nats-server's lexer (`conf/lex.go`), quirks included: `[1]` is an unterminated list,
+//! because a `]` directly after digits belongs to a bare string.
 
 use crate::cursor::{Cursor, END, Stop, is_blank, is_newline, shown};
 use crate::number;
@@ -15,22 +15,22 @@ pub(crate) enum Scalar {
     Bool(bool),
     Time(String),
     Variable(String),
-    /// Read and dropped, as nats-server does with an integer whose suffix it does not know.
+    /// An integer with an unknown suffix, which nats-server silently drops.
     Nothing,
 }
 
-/// Ends a bare word.
+/// Whether `c` ends a bare word.
 const fn ends_word(c: char) -> bool {
     is_newline(c) || is_blank(c) || matches!(c, END | ',' | ';' | ']' | '}')
 }
 
-/// Ends a number. Not `]`: see the head of this file.
+/// Whether `c` ends a number. `]` does not: see the module comment.
 const fn ends_number(c: char) -> bool {
     is_newline(c) || is_blank(c) || matches!(c, END | ',' | ';' | '}')
 }
 
 impl Cursor<'_> {
-    /// Reads a scalar that starts here; lists and maps are the caller's.
+    /// Lexes the scalar at the cursor. The caller handles lists and maps.
     pub(crate) fn scalar(&mut self) -> Result<Scalar, Stop> {
         match self.peek() {
             '\'' => self.single_quoted(),
@@ -64,7 +64,8 @@ impl Cursor<'_> {
         Ok(Scalar::Text(text))
     }
 
-    /// A quote or escape right before the end is the end of the text to nats-server, a longer unclosed string is an error.
+    /// The outcome of an unterminated string. nats-server treats a quote or escape right before the end of the input as
+    /// a normal end, and anything longer as an error.
     fn unclosed(&self, start: usize, pending: usize) -> Stop {
         if self.at_end() && self.offset() == start {
             Stop::End(pending)
@@ -97,7 +98,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// The byte an escape stands for; its backslash is taken already.
+    /// Lexes an escape sequence whose backslash is already consumed.
     fn escape(&mut self) -> Result<u8, Stop> {
         match self.bump() {
             'n' => Ok(b'\n'),
@@ -132,8 +133,8 @@ impl Cursor<'_> {
         Err(self.fail(text).into())
     }
 
-    /// A block string: everything up to a `)` that stands alone on its line. At the very end of the text that `)`
-    /// belongs to the string, in nats-server as well.
+    /// Lexes a block string: everything up to a `)` alone on its line. As in nats-server, a `)` at the very end of the
+    /// input is part of the string.
     fn block(&mut self) -> Result<Scalar, Stop> {
         self.bump();
         let start = self.offset();
@@ -174,7 +175,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// A number, unless what follows makes it a date, an address or a plain word.
+    /// Lexes a number, or a date, address or bare word that starts with digits.
     fn number(&mut self) -> Result<Scalar, Stop> {
         let start = self.offset();
         self.digits();
@@ -209,7 +210,7 @@ impl Cursor<'_> {
         self.word(start)
     }
 
-    /// A word that began like a number. The character that shows it to be none is part of it whatever it is.
+    /// Lexes a word that started like a number. The first non-numeric character is always part of it.
     fn string_from(&mut self, start: usize) -> Result<Scalar, Stop> {
         self.bump();
         self.word(start)
@@ -262,7 +263,7 @@ impl Cursor<'_> {
         Ok(Scalar::Time(number::date(self.since(start))?))
     }
 
-    /// A bare word from `start` on, parts of which may be taken already: a switch, a variable or a string.
+    /// Lexes a bare word from `start`, part of which may already be consumed: a boolean, a variable or a string.
     fn word(&mut self, start: usize) -> Result<Scalar, Stop> {
         let mut bytes = self.since(start).as_bytes().to_vec();
         let mut escaped = false;
@@ -274,7 +275,7 @@ impl Cursor<'_> {
                     escaped = true;
                 }
                 '\'' => {
-                    // A quote ends the word and is taken with it; what stands before it is never a switch or variable.
+                    // A quote ends the word and is consumed. The word is then always a string.
                     self.bump();
                     return Ok(Scalar::Text(String::from_utf8_lossy(&bytes).into_owned()));
                 }
@@ -293,7 +294,7 @@ impl Cursor<'_> {
             "true" | "yes" | "on" => Scalar::Bool(true),
             "false" | "no" | "off" => Scalar::Bool(false),
             _ => match word.strip_prefix('$') {
-                // A bcrypt hash is no variable.
+                // A bcrypt hash is not a variable.
                 Some(name) if !name.starts_with("2a$") => Scalar::Variable(name.to_owned()),
                 _ => Scalar::Text(word),
             },

@@ -1,6 +1,6 @@
 //! The NATS configuration language: text to a tree of values with positions.
 //!
-//! Sans-IO: included files and environment variables are asked of a [`Source`].
+//! Sans-IO: a [`Source`] supplies included files and environment variables.
 //!
 //! ```
 //! use natterjack_conf::{Kind, NoSource, parse};
@@ -31,7 +31,7 @@ pub use parse::{DEPTH_MAX, INCLUDE_DEPTH_MAX, parse};
 pub use source::{NoSource, Source, include_path};
 pub use value::{Kind, Position, Value};
 
-/// Entry point for fuzzers: any text is answered with a tree or an error.
+/// Fuzz target: any input yields a tree or an error, without a panic.
 #[cfg(any(fuzzing, test, feature = "fuzz"))]
 pub fn fuzz_one(input: &[u8]) {
     if let Ok(tree) = parse(&String::from_utf8_lossy(input), "fuzz", &mut NoSource) {

@@ -1,11 +1,11 @@
-//! Maps and lists inside of values. The top level, which has rules of its own, is in `parse`.
+//! Parses nested maps and lists. The top level has its own rules and is in `parse`.
 
 use crate::cursor::{Cursor, END, Stop, is_blank, is_newline, shown};
 use crate::parse::Parser;
 use crate::value::Value;
 
 impl Parser<'_> {
-    /// Fills the innermost scope up to its `}`. The `{` is taken already.
+    /// Parses a map into the innermost scope, up to its `}`. The `{` is already consumed.
     pub(crate) fn map(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         self.deeper(cursor)?;
         loop {
@@ -27,7 +27,7 @@ impl Parser<'_> {
         }
     }
 
-    /// A key, its value and what ends it; whether the map ended as well.
+    /// Parses a key, its value and the terminator. Returns whether the map ended.
     fn map_entry(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
         let refused = |text: String| Err(cursor.fail(text).into());
         match cursor.peek() {
@@ -37,7 +37,7 @@ impl Parser<'_> {
             quote @ ('"' | '\'') => self.quoted_key(cursor, quote)?,
             c => {
                 if c == '/' {
-                    // A lone slash before a key is lost.
+                    // A lone slash before a key is dropped.
                     cursor.bump();
                 }
                 if self.bare_key(cursor, false)? {
@@ -55,7 +55,7 @@ impl Parser<'_> {
                 cursor.bump();
                 Err(cursor.fail("Unexpected map value terminator \",\".").into())
             }
-            // The key stays on the stack and becomes that of this map.
+            // The key stays on the stack and becomes the key of this map.
             '}' => {
                 cursor.bump();
                 Ok(true)
@@ -81,7 +81,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// The items up to `]`. The `[` is taken already.
+    /// Parses list items up to `]`. The `[` is already consumed.
     pub(crate) fn list(&mut self, cursor: &mut Cursor<'_>) -> Result<Vec<Value>, Stop> {
         self.deeper(cursor)?;
         let mut items = Vec::new();
@@ -114,7 +114,7 @@ impl Parser<'_> {
     }
 }
 
-/// Reads on behind a value of a map; gives whether the map ended.
+/// Consumes the terminator after a map value. Returns whether the map ended.
 fn map_value_end(cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
     loop {
         cursor.skip_comment();
@@ -133,7 +133,7 @@ fn map_value_end(cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
     }
 }
 
-/// Reads on behind a value of a list; gives whether the list ended.
+/// Consumes the terminator after a list item. Returns whether the list ended.
 fn list_value_end(cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
     loop {
         cursor.skip_comment();

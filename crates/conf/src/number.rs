@@ -1,4 +1,4 @@
-//! Numbers and dates: what a run of digits and suffixes is worth. Reads no text of its own.
+//! Converts number and date literals to values, and formats floats as Go does.
 
 use crate::error::Error;
 
@@ -10,9 +10,9 @@ pub(crate) const fn is_suffix(c: char) -> bool {
     matches!(c.to_ascii_lowercase(), 'k' | 'm' | 'g' | 't' | 'p' | 'e')
 }
 
-/// The value of an integer with its suffix; none for a suffix like `kbb`, which nats-server reads and then drops.
+/// The value of an integer with its suffix. Returns `None` for a suffix like `kbb`, which nats-server silently drops.
 ///
-/// Too large a product wraps around, as it does in nats-server.
+/// Overflow from the suffix wraps around, as in nats-server.
 pub(crate) fn integer(text: &str) -> Result<Option<i64>, Error> {
     let digits_end = text
         .find(|c: char| !c.is_ascii_digit() && c != '-')
@@ -46,7 +46,7 @@ pub(crate) fn float(text: &str) -> Result<f64, Error> {
     }
 }
 
-/// Checks a date of the form `0000-00-00T00:00:00Z` for being one.
+/// Checks that `text`, of the form `0000-00-00T00:00:00Z`, is a real date and time.
 pub(crate) fn date(text: &str) -> Result<String, Error> {
     let part = |range| text.get(range).and_then(|t: &str| t.parse::<u32>().ok());
     let parts = (part(0..4), part(5..7), part(8..10));
@@ -65,7 +65,7 @@ pub(crate) fn date(text: &str) -> Result<String, Error> {
     }
 }
 
-/// Days of a month; 0 for a month there is not.
+/// The number of days in a month; 0 for an invalid month.
 const fn days(year: u32, month: u32) -> u32 {
     match month {
         2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => 29,
@@ -87,7 +87,7 @@ pub(crate) fn float_json(number: f64) -> String {
     positional(&digits, exponent)
 }
 
-/// `d.ddd` and an exponent written out, with zeros where there are no digits.
+/// Writes the mantissa `d.ddd` and its exponent in positional notation, padded with zeros.
 fn positional(mantissa: &str, exponent: i64) -> String {
     let (sign, digits) = match mantissa.strip_prefix('-') {
         Some(digits) => ("-", digits.replace('.', "")),
@@ -107,8 +107,8 @@ fn positional(mantissa: &str, exponent: i64) -> String {
     format!("{sign}{before}.{after}")
 }
 
-/// The shortest mantissa that means `number`, and its exponent. Of two equally short ones that are equally near, Go takes
-/// the even one; Rust's own shortest form takes the larger.
+/// The shortest mantissa that round-trips to `number`, and its exponent. Of two equally short and close candidates, Go
+/// picks the even one, whereas Rust picks the larger.
 fn shortest(number: f64) -> (String, i64) {
     let mut text = format!("{number:e}");
     let mantissa = text.split('e').next().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! Structure: the whole text, maps, lists and keys. Files and environment are asked of the caller.
+//! The parser: the top level, blocks, keys and values. The caller supplies included files and the environment.
 //!
-//! Keys wait on a stack until their value is known, as in nats-server (`conf/parse.go`): a map that ends behind a key gives
-//! that key to the map itself.
+//! As in nats-server (`conf/parse.go`), keys wait on a stack until their value is known. So if a map ends right after a
+//! key, that key is assigned to the map itself.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,17 +13,17 @@ use crate::lex::Scalar;
 use crate::source::Source;
 use crate::value::{Kind, Position, Value};
 
-/// Deepest nesting of maps and lists.
+/// Maximum nesting depth of maps and lists.
 pub const DEPTH_MAX: usize = 128;
-/// Deepest chain of includes.
+/// Maximum nesting depth of includes.
 pub const INCLUDE_DEPTH_MAX: usize = 16;
-/// Deepest chain of environment variables that name each other.
+/// Maximum length of a chain of environment variables that refer to each other.
 pub(crate) const VARIABLE_DEPTH_MAX: usize = 16;
 
 /// Parses `text`, which came from `file`.
 ///
 /// # Errors
-/// [`Error`] in nats-server's words.
+/// An [`Error`] with nats-server's text.
 pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap<String, Value>, Error> {
     let tree = Parser::new(file, source, Outer::default()).file(text)?;
     if tree.is_empty() {
@@ -34,14 +34,14 @@ pub fn parse(text: &str, file: &str, source: &mut dyn Source) -> Result<BTreeMap
     Ok(tree)
 }
 
-/// Surroundings of a text: the files that include it, outermost first, and the environment variables being resolved.
+/// The files that include the current input, outermost first, and the environment variables being resolved.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outer {
     pub(crate) includes: Vec<Rc<str>>,
     pub(crate) variables: Vec<String>,
 }
 
-/// A key whose value is still to come.
+/// A key whose value has not been parsed yet.
 struct Key {
     name: String,
     line: usize,
@@ -53,7 +53,7 @@ pub(crate) struct Parser<'s> {
     pub(crate) source: &'s mut dyn Source,
     pub(crate) outer: Outer,
     pub(crate) file: Rc<str>,
-    /// Maps being filled, outermost first: where variables are looked up.
+    /// The open maps, outermost first. Variables are looked up in them.
     pub(crate) scopes: Vec<BTreeMap<String, Value>>,
     keys: Vec<Key>,
     depth: usize,
@@ -74,7 +74,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// Parses a whole text. Maps and lists that the end of the text leaves open are forgotten.
+    /// Parses a complete input. Maps and lists that are still open at its end are dropped.
     pub(crate) fn file(mut self, text: &str) -> Result<BTreeMap<String, Value>, Error> {
         let mut cursor = Cursor::new(text);
         let pending = match self.top(&mut cursor) {
@@ -135,7 +135,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// Reads entries of the enclosing scope between braces, JSON style. The `{` is taken already.
+    /// Parses a JSON-style block, whose entries go into the enclosing scope. The `{` is already consumed.
     fn block(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         self.deeper(cursor)?;
         loop {
@@ -168,7 +168,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// Reads on behind an entry of a block; gives whether the block ended.
+    /// Consumes the terminator after a block entry. Returns whether the block ended.
     fn block_value_end(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
         loop {
             if cursor.skip_comment() {
@@ -190,7 +190,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// Reads on behind a block in a block; gives whether the outer one ended.
+    /// Consumes the terminator after a nested block. Returns whether the outer block ended.
     fn block_end(&mut self, cursor: &mut Cursor<'_>) -> Result<bool, Stop> {
         loop {
             if cursor.skip_comment() {
@@ -212,7 +212,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// A key and its value outside of maps.
+    /// Parses a key and its value at the top level or in a block.
     fn entry(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         let quote = cursor.peek();
         match quote {
@@ -254,7 +254,7 @@ impl<'s> Parser<'s> {
         self.value(cursor)
     }
 
-    /// Refuses bytes that are no text in a key or value that began at `start`.
+    /// Rejects invalid bytes in the key or value that began at `start`.
     pub(crate) fn readable(cursor: &Cursor<'_>, start: usize) -> Result<(), Stop> {
         if cursor.since(start).contains(UNREADABLE) {
             let text = "Found bytes that are no UTF-8: save the file as UTF-8";
@@ -263,7 +263,8 @@ impl<'s> Parser<'s> {
         Ok(())
     }
 
-    /// Reads a bare key up to white space or a separator. True if it was an include, which is then done.
+    /// Parses a bare key up to white space or a separator. Returns `true` if it was an `include`, which has then been
+    /// processed.
     pub(crate) fn bare_key(&mut self, cursor: &mut Cursor<'_>, end_ends_it: bool) -> Result<bool, Stop> {
         let start = cursor.offset();
         let (line, column) = (cursor.line(), cursor.column());
@@ -302,7 +303,7 @@ impl<'s> Parser<'s> {
         });
     }
 
-    /// Gives `value` to the key that waits for it.
+    /// Assigns a value to the pending key.
     fn set(&mut self, kind: Kind) {
         let (Some(key), Some(scope)) = (self.keys.pop(), self.scopes.last_mut()) else {
             return;
@@ -315,7 +316,7 @@ impl<'s> Parser<'s> {
         scope.insert(key.name, Value::new(kind, at));
     }
 
-    /// Reads a value and gives it to its key.
+    /// Parses a value and assigns it to the pending key.
     pub(crate) fn value(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         if let Some((kind, _)) = self.kind(cursor)? {
             self.set(kind);
@@ -323,7 +324,8 @@ impl<'s> Parser<'s> {
         Ok(())
     }
 
-    /// Reads a value; and where it stands, which counts in lists only. None for what nats-server reads and drops.
+    /// Parses a value, and returns it with its position, which only list items use. Returns `None` for values that
+    /// nats-server drops.
     pub(crate) fn kind(&mut self, cursor: &mut Cursor<'_>) -> Result<Option<(Kind, Position)>, Stop> {
         let mut column = cursor.column();
         let start = cursor.offset();
@@ -350,7 +352,7 @@ impl<'s> Parser<'s> {
                 Self::readable(cursor, start)?;
                 self.after_key = false;
                 column += match (&scalar, opening) {
-                    // Escapes and the closing quote are longer than what they stand for.
+                    // Escapes and the closing quote make the source longer than the string.
                     (Scalar::Text(text), '"') => (cursor.offset() - start - 1).saturating_sub(text.len()),
                     (Scalar::Text(_), '\'' | '(') | (Scalar::Variable(_), _) => 1,
                     _ => 0,
@@ -374,7 +376,7 @@ impl<'s> Parser<'s> {
         Ok(Some((kind, at)))
     }
 
-    /// One level of nesting more.
+    /// Enters a nesting level, and fails beyond `DEPTH_MAX`.
     pub(crate) fn deeper(&mut self, cursor: &Cursor<'_>) -> Result<(), Stop> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -383,12 +385,12 @@ impl<'s> Parser<'s> {
         Ok(())
     }
 
-    /// Notes that an include was read.
+    /// Records that an include was processed.
     pub(crate) const fn included(&mut self) {
         self.after_key = false;
     }
 
-    /// One level of nesting less.
+    /// Leaves a nesting level.
     pub(crate) const fn shallower(&mut self) {
         self.depth -= 1;
     }

@@ -1,4 +1,4 @@
-//! Resolves `$NAME` and `include`. Files and environment are asked of the caller.
+//! Resolves `$NAME` and `include` through the caller's `Source`.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use crate::value::Kind;
 const ENVIRONMENT_KEY: &str = "pk";
 
 impl Parser<'_> {
-    /// The value `$name` stands for: from the enclosing maps outwards, then from the environment.
+    /// Looks up `$name` in the enclosing maps, innermost first, and then in the environment.
     pub(crate) fn variable(&mut self, name: &str, line: usize) -> Result<Kind, Stop> {
         for scope in self.scopes.iter().rev() {
             if let Some(value) = scope.get(name) {
@@ -30,7 +30,7 @@ impl Parser<'_> {
         }
     }
 
-    /// An environment variable, its text read as a value.
+    /// Parses an environment variable as a value.
     fn environment(&mut self, name: &str) -> Result<Option<Kind>, Error> {
         let mut variables = self.outer.variables.clone();
         if variables.iter().any(|v| v == name) || variables.len() > VARIABLE_DEPTH_MAX {
@@ -51,8 +51,8 @@ impl Parser<'_> {
         Ok(tree.remove(ENVIRONMENT_KEY).map(|value| value.kind))
     }
 
-    /// Reads the path behind `include` and merges that file into the innermost scope. An included file sees the
-    /// variables of no other file.
+    /// Parses the path after `include` and merges that file into the innermost scope. An included file cannot see the
+    /// variables of other files.
     pub(crate) fn include(&mut self, cursor: &mut Cursor<'_>) -> Result<(), Stop> {
         let path = include_path(cursor)?;
         let failed = |reason: String| {
@@ -83,7 +83,7 @@ impl Parser<'_> {
     }
 }
 
-/// The path, with or without quotes. It is no value: neither escapes nor variables are looked at.
+/// Parses an include path, with or without quotes. Escapes and variables are not interpreted.
 fn include_path(cursor: &mut Cursor<'_>) -> Result<String, Stop> {
     cursor.skip_blanks();
     let refused = |what: &str| format!("Expected include value but found {what}");

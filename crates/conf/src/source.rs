@@ -1,13 +1,13 @@
-//! The parser's way to included files and environment variables. Opens nothing itself.
+//! The interface through which the parser gets included files and environment variables.
 
-/// Gives the parser files and environment variables.
+/// Supplies the parser with files and environment variables.
 pub trait Source {
-    /// Reads `path`, which the file `from` includes. Gives the name of the file, by which its own includes are resolved
-    /// and its errors reported, and then its text ([`decode`](crate::decode) makes that of bytes). [`include_path`] is
-    /// where nats-server looks.
+    /// Reads `path`, which the file `from` includes. Returns the file's name, used to resolve its own includes and to
+    /// report errors, and its text (see [`decode`](crate::decode)). [`include_path`] resolves the path as nats-server
+    /// does.
     ///
     /// # Errors
-    /// A text that says why it cannot be read.
+    /// A message that says why the file cannot be read.
     fn include(&mut self, from: &str, path: &str) -> Result<(String, String), String>;
 
     /// An environment variable.
@@ -31,8 +31,8 @@ impl Source for NoSource {
     }
 }
 
-/// Where `path` is looked for when the file `from` includes it: always below the folder of `from`, even if it begins
-/// with a slash, and with `.` and `..` resolved, as nats-server does.
+/// Resolves `path`, included by the file `from`, as nats-server does: always relative to the directory of `from`, even
+/// if it begins with a slash, and with `.` and `..` resolved.
 ///
 /// ```
 /// use natterjack_conf::include_path;

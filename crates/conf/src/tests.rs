@@ -1,4 +1,4 @@
-//! Texts that are accepted and texts that are refused, in nats-server's words (asked with `-t`).
+//! Tests of accepted and rejected inputs. The error texts were recorded from `nats-server -t`.
 
 use std::collections::BTreeMap;
 
@@ -189,7 +189,7 @@ fn unescape(field: &str) -> String {
     out
 }
 
-/// Texts that come from the parser, and not from what nats-server then makes of the tree.
+/// Whether `answer` is a parser error, as opposed to an error about what the keys mean.
 fn is_parsers(answer: &str) -> bool {
     let starts = [
         "Parse error",
@@ -204,8 +204,8 @@ fn is_parsers(answer: &str) -> bool {
     starts.iter().any(|start| answer.starts_with(start))
 }
 
-/// Whether our outcome is nats-server's `answer`: the same digest, the same text, or, where nats-server objects to what the
-/// keys mean, a tree with the unknown keys at the same places.
+/// Whether our outcome matches nats-server's `answer`: the same digest or the same error. If nats-server rejects
+/// unknown keys, our tree must have them at the same positions.
 fn agrees(outcome: &Result<BTreeMap<String, Value>, Error>, answer: &str) -> bool {
     match outcome {
         Err(error) => answer == error.to_string(),

@@ -1,18 +1,18 @@
-//! The parsed tree: values with the place they came from. Knows nothing of what keys mean.
+//! The parsed tree: values with their source positions. Keys are not interpreted here.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Where a value stands.
+/// The source position of a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Position {
     /// File as named when it was opened; empty for text without a file.
     pub file: Rc<str>,
     /// Line, from 1.
     pub line: usize,
-    /// Column in bytes, from 0 in the first line and from 1 in the others, as nats-server counts. The value of a key has the
-    /// place of the key; a map or list in a list that of its end.
+    /// Column in bytes, counted as in nats-server: from 0 on the first line and from 1 on the others. A key's value has
+    /// the position of the key; a map or list inside a list has the position of its end.
     pub column: usize,
 }
 
@@ -25,29 +25,29 @@ pub enum Kind {
     Integer(i64),
     /// A number with a fraction.
     Float(f64),
-    /// A switch.
+    /// A boolean.
     Bool(bool),
     /// A Zulu date and time, as written.
     Time(String),
     /// A list.
     List(Vec<Value>),
-    /// Keys and values; of several equal keys the last counts.
+    /// Keys and values. If a key is repeated, the last value wins.
     Map(BTreeMap<String, Value>),
 }
 
-/// A value and its place.
+/// A value and its source position.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Value {
     /// Kind and content.
     pub kind: Kind,
-    /// Where it stands.
+    /// The source position.
     pub at: Position,
-    /// Whether a `$NAME` referred to it: then an unknown key is no error.
+    /// Whether a `$NAME` refers to this value, in which case an unknown key is not an error.
     pub used: Cell<bool>,
 }
 
 impl Value {
-    /// A value at a place.
+    /// A value at a position.
     #[must_use]
     pub const fn new(kind: Kind, at: Position) -> Self {
         Self {
@@ -84,7 +84,7 @@ impl Value {
         }
     }
 
-    /// Name of the Go type it has in nats-server, for error texts.
+    /// The name of the value's Go type in nats-server, for error messages.
     #[must_use]
     pub const fn go_type(&self) -> &'static str {
         match self.kind {
@@ -98,8 +98,8 @@ impl Value {
         }
     }
 
-    /// The value as Go prints it (`%v`), for error texts. nats-server prints what a list or map holds as addresses; here it is
-    /// left out, since it may be a password.
+    /// Formats the value like Go's `%v`, for error messages. The contents of lists and maps, which nats-server prints
+    /// as addresses, are omitted because they may include passwords.
     #[must_use]
     pub fn go_value(&self) -> String {
         match &self.kind {
@@ -119,7 +119,7 @@ impl Value {
     }
 }
 
-/// A number as Go's `%v` has it: with an exponent of two digits from a million up and below a ten-thousandth.
+/// Formats a float like Go's `%v`: with a two-digit exponent from 1e6 up and below 1e-4.
 fn go_float(n: f64) -> String {
     let shown = format!("{n:e}");
     let Some((digits, exponent)) = shown.split_once('e') else {

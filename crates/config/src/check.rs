@@ -1,4 +1,4 @@
-//! Checks options before a server starts, beyond what the file's syntax can say. Texts are nats-server's.
+//! Validates options before the server starts, beyond what parsing the file checks. The error texts are nats-server's.
 
 use natterjack_jsapi::Nanos;
 use natterjack_jsapi::json::quoted;
@@ -6,12 +6,12 @@ use natterjack_subject::is_valid_subject;
 
 use crate::options::Options;
 
-/// Why the options make no server.
+/// Why a server cannot start with these options.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(pub String);
 
-/// Why `text` is neither `host` nor `host:port`. An IPv6 host needs brackets.
+/// Returns why `text` is not a valid `host` or `host:port`. An IPv6 host needs brackets.
 pub(crate) fn address_fault(text: &str) -> Option<&'static str> {
     let (host, rest) = match text.strip_prefix('[').map(|inner| inner.split_once(']')) {
         Some(None) => return Some("missing ']' in address"),
@@ -29,7 +29,7 @@ pub(crate) fn address_fault(text: &str) -> Option<&'static str> {
     }
 }
 
-/// Checks that a domain is one token of a subject.
+/// Checks that a domain is a single subject token.
 fn domain(name: &str) -> Result<(), StartError> {
     let derived = format!("$JS.{name}.API.>");
     if !name.is_empty() && !is_valid_subject(derived.as_bytes()) {
@@ -85,7 +85,7 @@ fn default_domains(options: &Options, has_operators: bool) -> Result<(), StartEr
     Ok(())
 }
 
-/// Checks that the user of clients without credentials exists.
+/// Checks that the `no_auth_user` exists.
 pub(crate) fn no_auth_user(options: &Options, name: &str) -> Result<(), StartError> {
     let accounts = options.accounts.iter().flat_map(|account| &account.users);
     let mut users = options.authorization.users.iter().chain(accounts).peekable();
@@ -99,10 +99,10 @@ pub(crate) fn no_auth_user(options: &Options, name: &str) -> Result<(), StartErr
     Err(StartError(format!("no_auth_user: {} {why}", quoted(name))))
 }
 
-/// Checks that every user can log in, and that the user of clients without credentials exists.
+/// Checks that every user can log in, and that the `no_auth_user` and the system account exist.
 fn logins(options: &Options) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
-    // The reader has refused this in a file; flags may have brought it.
+    // The file parser already rejects this, but flags can introduce it.
     if options.accounts.iter().any(|account| !account.users.is_empty()) {
         if options.authorization.user.is_some() {
             return fail("Can not have a single user/pass and accounts".into());
@@ -121,15 +121,15 @@ fn logins(options: &Options) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Checks `options`.
+/// Validates `options`.
 ///
 /// # Errors
-/// [`StartError`] with the first text.
+/// [`StartError`] for the first problem.
 pub fn check(options: &Options) -> Result<(), StartError> {
     check_in_mode(options, false)
 }
 
-/// The same; with operators, accounts may be pushed after the start.
+/// Like [`check`], but in operator mode accounts need not exist yet, since they can be pushed later.
 pub(crate) fn check_in_mode(options: &Options, has_operators: bool) -> Result<(), StartError> {
     let fail = |text: String| Err(StartError(text));
     let limits = &options.limits;

@@ -1,4 +1,4 @@
-//! Configuration of a server's cluster: where it listens for other servers, which ones it connects to, and how.
+//! Cluster configuration: the route listener, the routes to solicit, and their options.
 
 use natterjack_auth::SubjectRules;
 
@@ -7,14 +7,14 @@ use crate::options::Secret;
 use crate::tls::Tls;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Port of routes that are named without one.
+/// The port for route URLs without one.
 const PORT: u16 = 6222;
-/// Connections to each other server unless configured otherwise.
+/// The default number of routes to each other server.
 const POOL: usize = 3;
-/// A route is pinged at least this often, whatever is configured, nanoseconds.
+/// The maximum ping interval of a route, in nanoseconds, regardless of the configuration.
 pub const PING_INTERVAL_NS_MAX: u64 = 30 * SECOND_NS;
 
-/// Address of another server's port for routes.
+/// The URL of another server's route, gateway or leaf node listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RouteUrl {
@@ -28,19 +28,19 @@ pub struct RouteUrl {
     pub password: Option<Secret>,
     /// Whether the URL asks for TLS.
     pub tls: bool,
-    /// Path at which a WebSocket is asked for; none where the connection is one by itself.
+    /// The request path, if the connection is a WebSocket.
     pub websocket: Option<String>,
 }
 
 impl RouteUrl {
-    /// Reads `nats://user:password@host:port`; the scheme and everything but the host may be missing.
+    /// Parses `nats://user:password@host:port`. Everything but the host is optional.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::read(text, PORT)
     }
 
-    /// The same for another kind of port: `usual` is the one without a number. Any scheme will do, and `tls` is the one that
-    /// means something.
+    /// Like [`Self::parse`], with `default_port` for URLs without a port. Any scheme is accepted, and only `tls` has an
+    /// effect.
     pub(crate) fn read(text: &str, usual: u16) -> Option<Self> {
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").unwrap_or(("nats", text));
@@ -55,7 +55,7 @@ impl RouteUrl {
             None => (None, rest),
         };
         let (host, port) = match address.rsplit_once(':') {
-            // An address of IPv6 without a port.
+            // An IPv6 address without a port.
             Some((host, _)) if host.contains(':') && !host.ends_with(']') => (address, usual),
             Some((host, port)) => (host, port.parse().ok()?),
             None => (address, usual),
@@ -85,7 +85,7 @@ impl RouteUrl {
     }
 }
 
-/// Host and port as one text, with brackets around an address of IPv6.
+/// Formats `host:port`, with brackets around an IPv6 address.
 pub(crate) fn address(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
@@ -94,7 +94,7 @@ pub(crate) fn address(host: &str, port: u16) -> String {
     }
 }
 
-/// `%41` as the byte it stands for; anything that is no escape stays.
+/// Decodes percent escapes such as `%41`; invalid ones are kept as they are.
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -117,22 +117,22 @@ fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Compression of a connection between servers, as one of them wants it.
+/// A compression mode for connections between servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compression {
-    /// None.
+    /// No compression.
     Off,
     /// The other server decides.
     Accept,
-    /// By the round trip time: the slower the network, the harder.
+    /// Chosen by round-trip time: the slower the network, the stronger the compression.
     Auto,
-    /// In the form of compression, without any.
+    /// S2 framing without compression.
     Uncompressed,
-    /// Quick.
+    /// Fast S2 compression.
     Fast,
-    /// Better.
+    /// Better S2 compression.
     Better,
-    /// As much as possible.
+    /// The strongest S2 compression.
     Best,
 }
 
@@ -147,7 +147,7 @@ impl Compression {
         (Self::Best, "s2_best"),
     ];
 
-    /// Reads a mode as it is configured or told, in the names that nats-server has for it.
+    /// Parses a mode from the configuration or from another server's `INFO`, by nats-server's names.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = match text.to_ascii_lowercase().as_str() {
@@ -170,7 +170,8 @@ impl Compression {
         found.map_or("off", |(_, name)| name)
     }
 
-    /// The mode that both sides use, when the other one has said `theirs`. Both come to the same kind, not to the same strength.
+    /// Negotiates the mode with a server that announced `theirs`. Both sides agree on whether to compress, but may use
+    /// different levels.
     #[must_use]
     pub fn agreed(self, theirs: &str) -> Self {
         let theirs = match theirs {
@@ -190,17 +191,17 @@ impl Compression {
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Cluster {
-    /// Name; empty lets the server make one up.
+    /// Name; if empty, the server generates one.
     pub name: String,
-    /// Address of the port for routes.
+    /// Listen address for routes.
     pub host: String,
-    /// Port; 0 listens for none, -1 takes a free one.
+    /// Port; 0 disables the listener, -1 picks a free one.
     pub port: i32,
-    /// Address of the port for other servers with JetStream; empty is that of routes.
+    /// Listen address for raft traffic; empty means `host`.
     pub raft_host: String,
-    /// Port for them; 0 is that of routes, -1 takes a free one.
+    /// Port for raft traffic; 0 shares the route port, -1 picks a free one.
     pub raft_port: i32,
-    /// Silence of a leader's server after which JetStream elects another leader, nanoseconds.
+    /// The raft election timeout of JetStream, in nanoseconds.
     pub election_timeout_ns: u64,
     /// Servers to connect to.
     pub routes: Vec<RouteUrl>,
@@ -208,35 +209,35 @@ pub struct Cluster {
     pub user: Option<String>,
     /// Password that other servers present.
     pub password: Option<Secret>,
-    /// How long another server may take to present them, nanoseconds.
+    /// Authentication timeout for routes, in nanoseconds.
     pub auth_timeout_ns: u64,
     /// Advertised host and port of routes.
     pub advertise: String,
-    /// Whether clients are not told where the other servers are.
+    /// Whether the other servers' addresses are withheld from clients.
     pub no_advertise: bool,
-    /// Retries when a server that others named cannot be reached.
+    /// Connection retries for discovered servers.
     pub connect_retries: u32,
-    /// Whether the pause between attempts doubles, up to 30 s.
+    /// Whether the delay between attempts doubles, up to 30 s.
     pub connect_backoff: bool,
-    /// Subjects whose interest other servers may learn from this one.
+    /// Subjects for which this server sends its interest to other servers.
     pub import: SubjectRules,
-    /// Subjects whose interest is taken over from other servers.
+    /// Subjects for which this server accepts interest from other servers.
     pub export: SubjectRules,
-    /// Connections to each other server; 0 is one for everything.
+    /// Routes to each other server; 0 disables pooling and uses a single route.
     pub pool_size: usize,
-    /// Accounts with a connection of their own.
+    /// Accounts with a dedicated route.
     pub accounts: Vec<String>,
     /// Compression as configured: `off`, `accept`, `s2_fast`…
     pub compression: String,
-    /// Where `s2_auto` changes its level.
+    /// The round-trip times at which `s2_auto` changes its level.
     pub rtt_thresholds: RttThresholds,
-    /// Between pings, nanoseconds.
+    /// Ping interval, in nanoseconds.
     pub ping_interval_ns: u64,
-    /// Pings that may go unanswered; `None` is the clients' limit.
+    /// Maximum unanswered pings; `None` uses the limit for clients.
     pub ping_max: Option<u32>,
     /// `write_deadline` as configured, nanoseconds.
     pub write_deadline_ns: Option<u64>,
-    /// `write_timeout`, as in [`Writes::retry`].
+    /// `write_timeout`, as in [`WritePolicy::retry`].
     pub write_retry: Option<bool>,
     /// TLS between servers.
     pub tls: Option<Tls>,
@@ -284,7 +285,7 @@ impl Cluster {
         }
     }
 
-    /// Host and port that only other servers with JetStream connect to, if they do not share those of routes.
+    /// The host and port of the raft listener, unless raft traffic shares the route port.
     #[must_use]
     pub fn raft_address(&self) -> Option<(&str, i32)> {
         let host = if self.raft_host.is_empty() {

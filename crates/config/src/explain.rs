@@ -1,5 +1,5 @@
-//! `--explain-config`: each option with the value that holds, where it comes from, and whether a reload can change it. Shows no
-//! password, token or key.
+//! `--explain-config`: lists each option with its effective value, its origin, and whether a reload can change it.
+//! Never shows passwords, tokens or keys.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use natterjack_conf::{Kind, Source, Value};
 use crate::flags::Flags;
 use crate::table::{Reload, Section, jetstream, operator, presentation, server, tls, websocket};
 
-/// Words in the names of keys whose values are secrets.
+/// Substrings of key names whose values are secret.
 const SECRETS: [&str; 6] = ["pass", "token", "key", "seed", "secret", "jwt"];
-/// Keys with such a word that name a file or switch something.
+/// Keys that contain such a substring but are not secret.
 const OPEN: [&str; 3] = ["key_file", "verify_and_map", "trusted_keys"];
 const HIDDEN: &str = "(not shown)";
 
 type Map = BTreeMap<String, Value>;
 
-/// An option, its value and where that came from.
+/// One row of the output.
 struct Line {
     key: String,
     value: String,
@@ -24,7 +24,7 @@ struct Line {
     reload: &'static str,
 }
 
-/// A value as one line. Blocks and lists are not repeated.
+/// Formats a value on one line. Blocks and lists are summarized.
 fn shown(key: &str, value: &Value) -> String {
     let is_secret = SECRETS.iter().any(|word| key.contains(word)) && !OPEN.contains(&key);
     match &value.kind {
@@ -98,10 +98,10 @@ fn explain_section<T>(lines: &mut Vec<Line>, section: &Section<T>, tree: &Map, f
     }
 }
 
-/// Explains the configuration in `text`, which came from `file`, with `flags` over it: a line for each option.
+/// Explains the configuration in `text`, which came from `file`, with `flags` applied: one line per option.
 ///
 /// # Errors
-/// Why the text cannot be read.
+/// The parse error.
 pub fn explain(text: &str, file: &str, source: &mut dyn Source, flags: &Flags) -> Result<String, String> {
     let tree = match natterjack_conf::parse(text, file, source) {
         Ok(tree) => tree,

@@ -1,4 +1,4 @@
-//! The configuration file as a whole: text to [`Options`], with everything that is wrong.
+//! Loads a configuration file into [`Options`], and collects all errors.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::tls::Encryption;
 use crate::walk::Findings;
 use crate::websocket::WebSocket;
 
-/// A configuration that was read, and what to say about it.
+/// A loaded configuration and its warnings.
 #[derive(Debug)]
 pub struct Loaded {
     /// The options.
@@ -28,10 +28,10 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// Reads `text`, which came from `file`, over `options`.
+/// Parses `text`, which came from `file`, and applies it on top of `options`.
 ///
 /// # Errors
-/// Everything that is wrong, one line each, as nats-server prints it behind its name.
+/// All errors, one line each, as nats-server prints them after its program name.
 pub fn load(
     text: &str,
     file: &str,
@@ -41,7 +41,7 @@ pub fn load(
     read(text, file, source, options).map(|(loaded, _)| loaded)
 }
 
-/// Sections that [`Options`] have no place for.
+/// The sections that belong to `Settings` rather than to [`Options`].
 #[derive(Debug, Default)]
 pub(crate) struct Sections {
     pub(crate) cluster: Option<Cluster>,
@@ -57,7 +57,7 @@ pub(crate) struct Sections {
     pub(crate) remarks: Vec<String>,
 }
 
-/// As [`load`], with the sections that [`Options`] have no place for.
+/// Like [`load`], but also returns the sections that are not part of [`Options`].
 pub(crate) fn read(
     text: &str,
     file: &str,
@@ -67,7 +67,7 @@ pub(crate) fn read(
     let mut findings = Findings::default();
     let tree = match natterjack_conf::parse(text, file, source) {
         Ok(tree) => tree,
-        // A server starts with nothing but its defaults, and says so.
+        // An empty file is only a warning: the server starts with its defaults.
         Err(empty @ natterjack_conf::Error::Empty { .. }) => {
             findings.warnings.push(empty.to_string());
             BTreeMap::new()

@@ -1,4 +1,4 @@
-//! The command line, by the rules of Go's flags: one dash or two, values joined by `=` or apart.
+//! Parses the command line like Go's `flag` package: one or two dashes, and values after `=` or as the next argument.
 
 mod usage;
 
@@ -10,7 +10,7 @@ use crate::options::Options;
 use crate::settings::Settings;
 use crate::tls::{KeyPair, Tls};
 
-/// A command line that was read.
+/// A parsed command line.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
     /// Run a server.
@@ -32,18 +32,18 @@ pub enum Command {
     Fsck {
         /// The directory.
         dir: String,
-        /// Mend what can be mended.
+        /// Repair the damage that can be repaired.
         repair: bool,
         /// Report as JSON.
         json: bool,
-        /// Write every message that can be read to this new file.
+        /// Write every readable message to this new file.
         export: Option<String>,
-        /// The configuration that has the key of an encrypted store.
+        /// The configuration file with the key of an encrypted store.
         config: Option<String>,
     },
-    /// The command line makes no sense: a text for standard error, whether usage follows, and the exit status.
+    /// The command line is invalid.
     Refused {
-        /// The error.
+        /// The message for standard error.
         text: String,
         /// Whether to print the usage as well.
         usage: bool,
@@ -52,7 +52,7 @@ pub enum Command {
     },
 }
 
-/// Flags as given; they win over the configuration file.
+/// The flags given on the command line. They override the configuration file.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Flags {
     /// The configuration file.
@@ -190,7 +190,7 @@ const FLAGS: &[Flag] = &[
     value(&["profile"], Id::Profile),
 ];
 
-/// Reads the command line without the program's name.
+/// Parses the command line, without the program name.
 #[must_use]
 pub fn parse(args: &[String]) -> Command {
     let mut flags = Flags::default();
@@ -264,7 +264,7 @@ fn parse_bool(value: &str) -> Option<bool> {
     }
 }
 
-/// A bare word: a subcommand, or a mistake.
+/// Handles a positional argument, which must be a subcommand.
 fn word(word: &str, rest: &[String]) -> Command {
     match word {
         "version" => Command::Version,
@@ -359,7 +359,7 @@ fn finish(mut flags: Flags) -> Command {
     Command::Run(Box::new(flags))
 }
 
-/// A port as it is given: whether it can be listened on is seen when the server does.
+/// Parses a port. Its range is checked when the server starts listening.
 fn port(value: &str) -> i32 {
     let port = value.parse::<i64>().unwrap_or(i64::MAX);
     i32::try_from(port).unwrap_or(i32::MAX)
@@ -414,7 +414,7 @@ impl Flags {
         Some((flag.names[0], value))
     }
 
-    /// Puts the flags over `options`.
+    /// Applies the flags to `options`.
     pub fn apply(&self, options: &mut Options) {
         for (id, value) in &self.values {
             let on = parse_bool(value).unwrap_or(false);
@@ -445,7 +445,7 @@ impl Flags {
                 Id::Auth => options.authorization.token = Some(value.clone()),
                 Id::Config | Id::Check | Id::Signal | Id::Version | Id::Help | Id::HelpTls => {}
                 Id::Explain => {}
-                // Options have no place for these: see `apply_to`.
+                // Not part of `Options`: see `apply_to`.
                 Id::HttpsPort
                 | Id::Tls
                 | Id::TlsVerify
@@ -467,16 +467,16 @@ impl Flags {
 }
 
 impl Flags {
-    /// Puts the flags over `settings`.
+    /// Applies the flags to `settings`.
     ///
     /// # Errors
-    /// A text for standard error when a URL makes no sense.
+    /// A message for standard error if a URL is invalid or the TLS flags are incomplete.
     pub fn apply_to(&self, settings: &mut Settings) -> Result<(), String> {
         self.apply(&mut settings.options);
         for (id, value) in &self.values {
             let on = parse_bool(value).unwrap_or(false);
             match id {
-                // An empty address turns the cluster of the file off.
+                // An empty address disables a cluster configured in the file.
                 Id::Cluster if value.is_empty() => settings.cluster = None,
                 Id::Cluster => listen(value, settings.cluster.get_or_insert_default())?,
                 Id::Routes => {
@@ -508,7 +508,7 @@ impl Flags {
         self.encrypt(settings)
     }
 
-    /// Puts the certificate that flags name in the place of the file's, as nats-server's `overrideTLS`.
+    /// Replaces the file's TLS certificate with the one from the flags, like nats-server's `overrideTLS`.
     fn encrypt(&self, settings: &mut Settings) -> Result<(), String> {
         let is_on = |id| self.last(id).and_then(parse_bool);
         let named = [Id::Tls, Id::TlsVerify, Id::TlsCert, Id::TlsKey, Id::TlsCaCert];
@@ -529,7 +529,7 @@ impl Flags {
             certificates: vec![pair],
             ca_file: file(Id::TlsCaCert),
             verify: is_on(Id::TlsVerify) == Some(true),
-            // nats-server replaces what the handshake needs and leaves the rest.
+            // nats-server replaces only the handshake configuration and keeps these options.
             map: tls.map,
             timeout_ns: tls.timeout_ns,
             handshake: tls.handshake,
@@ -541,7 +541,7 @@ impl Flags {
     }
 }
 
-/// Reads `nats://user:password@host:port` of `--cluster`; the port may be -1.
+/// Parses the `nats://user:password@host:port` of `--cluster`; the port may be -1.
 fn listen(text: &str, cluster: &mut Cluster) -> Result<(), String> {
     let wrong = || {
         format!(

@@ -1,4 +1,4 @@
-//! Configuration of gateways: the port for other clusters, their login, and the clusters to connect to.
+//! Gateway configuration: the listener for other clusters, its credentials, and the clusters to connect to.
 
 use crate::check::StartError;
 use crate::cluster::{Cluster, RouteUrl};
@@ -8,34 +8,34 @@ use crate::reload::{NotReloadable, same_block};
 use crate::tls::Tls;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// How long a login may take where nothing is configured, nanoseconds.
+/// The default authentication timeout, in nanoseconds.
 pub(crate) const AUTH_TIMEOUT_NS: u64 = 2 * SECOND_NS;
-/// Port of other clusters that are named without one.
+/// The port for gateway URLs without one.
 const PORT: u16 = 7222;
 
-/// The gateway of a cluster: each of its servers has the same name, and a port of its own.
+/// The `gateway` block. All servers of a cluster use the same name, and each has its own listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gateways {
     /// Name of the cluster.
     pub name: String,
-    /// Address of the port for other clusters.
+    /// Listen address for gateways.
     pub host: String,
-    /// Port; -1 takes a free one.
+    /// Port; -1 picks a free one.
     pub port: i32,
     /// User that other clusters present, and that this one presents.
     pub user: Option<String>,
     /// The password.
     pub password: Option<Secret>,
-    /// How long a login may take, nanoseconds.
+    /// Authentication timeout, in nanoseconds.
     pub auth_timeout_ns: u64,
     /// TLS between the clusters.
     pub tls: Option<Tls>,
     /// Advertised host and port of gateways.
     pub advertise: String,
-    /// Retries when a cluster that others named cannot be reached.
+    /// Connection retries for discovered clusters.
     pub connect_retries: u32,
-    /// Whether the pause between attempts doubles, up to 30 s.
+    /// Whether the delay between attempts doubles, up to 30 s.
     pub connect_backoff: bool,
     /// Whether clusters that are not in `remotes` are refused.
     pub reject_unknown: bool,
@@ -73,12 +73,12 @@ pub struct Remote {
     pub name: String,
     /// Addresses of its servers.
     pub urls: Vec<RouteUrl>,
-    /// TLS for connections to it, where it is not that of all.
+    /// TLS for connections to this cluster, overriding that of the `gateway` block.
     pub tls: Option<Tls>,
 }
 
 impl Remote {
-    /// Reads the URL of a gateway.
+    /// Parses a gateway URL.
     #[must_use]
     pub fn url(text: &str) -> Option<RouteUrl> {
         RouteUrl::read(text, PORT)
@@ -86,15 +86,15 @@ impl Remote {
 }
 
 impl Gateways {
-    /// Whether the block counts: nats-server ignores one without name and port.
+    /// Whether the gateway is enabled. nats-server ignores a block that has neither a name nor a port.
     pub(crate) const fn is_on(&self) -> bool {
         !self.name.is_empty() || self.port != 0
     }
 
-    /// Checks a reload from `old` to `new`: only certificates may change.
+    /// Checks a reload from `old` to `new`. Only TLS settings, `write_deadline` and `write_timeout` may change.
     ///
     /// # Errors
-    /// [`NotReloadable`] when anything else has.
+    /// [`NotReloadable`] if anything else has changed.
     pub fn check_reload(old: Option<&Self>, new: Option<&Self>) -> Result<(), NotReloadable> {
         let rest = |gateways: &Self| {
             let has_tls = (
@@ -111,7 +111,7 @@ impl Gateways {
         same_block("Gateway", &old.map(rest), &new.map(rest))
     }
 
-    /// Checks what must hold before a server starts. Texts are nats-server's.
+    /// Validates the block before the server starts, with nats-server's error texts.
     pub(crate) fn check(
         &self,
         options: &Options,

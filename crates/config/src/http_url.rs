@@ -1,12 +1,11 @@
-//! The address of an HTTP server that this one sends requests to: an account server with tokens, or an OCSP responder. Sends
-//! none itself.
+//! The URL of an HTTP server that this server queries: an account server or an OCSP responder.
 
 use natterjack_jsapi::json::quoted;
 
 use crate::cluster::{RouteUrl, address};
 use crate::options::Secret;
 
-/// An HTTP server and the path where it answers.
+/// An HTTP server and a base path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HttpUrl {
@@ -14,16 +13,16 @@ pub struct HttpUrl {
     pub host: String,
     /// Port.
     pub port: u16,
-    /// Whether it is asked by HTTPS.
+    /// Whether to use HTTPS.
     pub tls: bool,
-    /// Path before the request's own; ends with a slash.
+    /// The base path of requests; ends with a slash.
     pub path: String,
     /// `user:password` to present, if there is one.
     pub login: Option<Secret>,
 }
 
 impl HttpUrl {
-    /// Reads `http://user:password@host:port/path`.
+    /// Parses `http://user:password@host:port/path`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (scheme, rest) = text.trim().split_once("://")?;
@@ -69,7 +68,7 @@ impl HttpUrl {
         address(&self.host, self.port)
     }
 
-    /// The URL for requests about the account `key`, without secrets.
+    /// The quoted URL of the account `key` for log lines, without credentials.
     #[must_use]
     pub fn shown(&self, key: &str) -> String {
         let scheme = if self.tls { "https" } else { "http" };

@@ -1,11 +1,11 @@
-//! Names of top-level keys that are read elsewhere or ignored, so that a misspelt one is still an error. Names only.
+//! Top-level keys that are parsed elsewhere or ignored. They are listed so that a misspelt key is still an error.
 
 use natterjack_conf::Value;
 
 use crate::table::{asks, cluster, presentation};
 use crate::walk::Findings;
 
-/// Keys that [`crate::Settings`] have a place for, and [`crate::Options`] have not.
+/// Keys that belong to [`crate::Settings`] rather than to [`crate::Options`].
 const READ_APART: &[&str] = &[
     "tls",
     "https",
@@ -48,7 +48,8 @@ pub(crate) fn no_profiler(name: &str) -> String {
     format!("{name:?} is ignored: there is no Go profiler")
 }
 
-/// Sets `key` aside if options have no place for it; `false` if no such key exists. Switches that are off ask for nothing.
+/// Handles a top-level `key` that is not part of `Options`: records it as unsupported unless it is switched off.
+/// Returns `false` if the key is unknown.
 pub(crate) fn section(key: &str, value: &Value, findings: &mut Findings) -> bool {
     if matches!(key, "prof_port" | "prof_block_rate") {
         if asks(value) {

@@ -1,4 +1,4 @@
-//! Configuration of leaf nodes: the port for them, their logins, and the hubs that this server itself is a leaf node of.
+//! Leaf node configuration: the listener and its logins, and the remotes (hubs) that this server connects to.
 
 use std::collections::BTreeSet;
 
@@ -13,54 +13,54 @@ use crate::reload::leafnode_changes;
 use crate::tls::Tls;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// How long a login may take where nothing is configured, nanoseconds.
+/// The default authentication timeout, in nanoseconds.
 pub(crate) const AUTH_TIMEOUT_NS: u64 = 2 * SECOND_NS;
-/// Port of hubs that are named without one.
+/// The port for remote URLs without one.
 const PORT: u16 = 7422;
-/// Path at which hubs take leaf nodes that come by WebSocket.
+/// The path at which hubs accept leaf nodes over WebSocket.
 const PATH: &str = "leafnode";
-/// The least version that may be asked for.
+/// The lowest allowed value of `min_version`.
 pub(crate) const MIN_VERSION: [u64; 3] = [2, 8, 0];
 
-/// Leaf nodes that may come, and hubs to go to.
+/// The `leafnodes` block: the listener and the remotes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeafNodes {
-    /// Address of the port for leaf nodes.
+    /// Listen address for leaf nodes.
     pub host: String,
-    /// Port; 0 listens for none, -1 takes a free one.
+    /// Port; 0 disables the listener, -1 picks a free one.
     pub port: i32,
     /// Advertised host and port of leaf nodes.
     pub advertise: String,
-    /// Whether this server's address is kept from leaf nodes.
+    /// Whether this server's address is withheld from leaf nodes.
     pub no_advertise: bool,
     /// The only user that leaf nodes log in as.
     pub user: Option<User>,
     /// Account of leaf nodes without credentials.
     pub account: String,
-    /// Users that leaf nodes log in as; the users of clients without any and without `user`.
+    /// Users that leaf nodes log in as. If this is empty and `user` is unset, the client users apply.
     pub users: Vec<User>,
     /// Whether `user` and all `users` must come through a trusted proxy.
     pub proxy_required: bool,
     /// Names of the `users` who must come through a trusted proxy.
     pub proxied_users: BTreeSet<String>,
-    /// How long a login may take, nanoseconds.
+    /// Authentication timeout, in nanoseconds.
     pub auth_timeout_ns: u64,
-    /// TLS of leaf nodes that come.
+    /// TLS for accepted leaf node connections.
     pub tls: Option<Tls>,
-    /// The pause before a hub is tried again, nanoseconds.
+    /// Delay before reconnecting to a hub, in nanoseconds.
     pub reconnect_ns: u64,
-    /// How long it may take to reach a hub, nanoseconds.
+    /// Timeout for connecting to a hub, in nanoseconds.
     pub dial_timeout_ns: u64,
-    /// The oldest version that leaf nodes may have; empty is any.
+    /// The minimum version of leaf nodes; empty allows any.
     pub min_version: String,
     /// Compression as configured: `off`, `accept`, `s2_auto`…
     pub compression: String,
-    /// Where `s2_auto` changes its level on accepted connections.
+    /// The round-trip times at which `s2_auto` changes its level on accepted connections.
     pub rtt_thresholds: RttThresholds,
     /// When a stalled connection is closed, in both directions.
     pub writes: Writes,
-    /// Whether leaf nodes hear nothing of each other's interest.
+    /// Whether interest is not propagated between leaf nodes.
     pub isolate: bool,
     /// Hubs that this server is a leaf node of.
     pub remotes: Vec<Remote>,
@@ -92,7 +92,7 @@ impl Default for LeafNodes {
     }
 }
 
-/// A hub.
+/// A remote: a hub that this server connects to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[expect(
@@ -102,13 +102,13 @@ impl Default for LeafNodes {
 pub struct Remote {
     /// Addresses of its servers.
     pub urls: Vec<RouteUrl>,
-    /// The account here that it is connected to.
+    /// The local account that is bound to the connection.
     pub account: String,
-    /// Credentials file to log in by.
+    /// The credentials file to log in with.
     pub credentials: String,
-    /// Seed of the nkey to log in by.
+    /// The nkey seed to log in with.
     pub nkey: Option<Secret>,
-    /// TLS beyond what URL and hub ask for.
+    /// TLS options. The URL or the hub can also require TLS.
     pub tls: Option<Tls>,
     /// Whether the other server is the leaf node although this one opens the connection.
     pub hub: bool,
@@ -116,31 +116,32 @@ pub struct Remote {
     pub deny_imports: Vec<String>,
     /// Subjects whose messages are not sent to the hub.
     pub deny_exports: Vec<String>,
-    /// Whether URLs are tried in the order in which they stand.
+    /// Whether URLs are tried in the configured order.
     pub no_randomize: bool,
     /// Whether the addresses of other servers that the hub sends are ignored.
     pub ignore_discovered: bool,
     /// Compression; empty is `s2_auto`.
     pub compression: String,
-    /// Where `s2_auto` changes its level.
+    /// The round-trip times at which `s2_auto` changes its level.
     pub rtt_thresholds: RttThresholds,
     /// How long the hub may take to send its `INFO`, nanoseconds.
     pub first_info_timeout_ns: u64,
-    /// How long it may take to reach it, nanoseconds; 0 is as for all.
+    /// Connect timeout, in nanoseconds; 0 uses that of the `leafnodes` block.
     pub dial_timeout_ns: u64,
-    /// Whether other leaf nodes' interest is kept from the hub.
+    /// Whether other leaf nodes' interest is withheld from the hub.
     pub isolate: bool,
-    /// Whether the hub is asked to keep other leaf nodes' interest to itself.
+    /// Whether the hub is asked not to send its other leaf nodes' interest.
     pub request_isolation: bool,
-    /// Whether it is left alone.
+    /// Whether the remote is disabled.
     pub disabled: bool,
-    /// Whether messages are compressed where it is reached by WebSocket.
+    /// Whether WebSocket compression is requested.
     pub ws_compression: bool,
-    /// Whether frames go without masks there.
+    /// Whether unmasked WebSocket frames are requested.
     pub ws_no_masking: bool,
-    /// HTTP proxy on the way there.
+    /// The HTTP proxy to connect through.
     pub proxy: Option<Proxy>,
-    /// Nanoseconds without it after which other servers lead the account's replicated streams; `None` leaves them here.
+    /// How long the hub may be disconnected, in nanoseconds, before the leaders of the account's replicated streams
+    /// move to other servers; `None` never moves them.
     pub migrate_after_ns: Option<u64>,
 }
 
@@ -154,9 +155,9 @@ pub struct Proxy {
     pub user: String,
     /// Password to present.
     pub password: Option<Secret>,
-    /// How long it may take to connect, nanoseconds; 0 is as for the hub.
+    /// Connect timeout, in nanoseconds; 0 uses the remote's.
     pub timeout_ns: u64,
-    /// TLS on the way to the proxy itself, where its URL begins with `https://`.
+    /// TLS to the proxy itself, if its URL begins with `https://`.
     pub tls: Option<Tls>,
 }
 
@@ -198,7 +199,7 @@ impl Default for Remote {
 }
 
 impl Remote {
-    /// The account here that it is connected to.
+    /// The local account that is bound to the connection; the global account by default.
     #[must_use]
     pub fn local_account(&self) -> &str {
         if self.account.is_empty() {
@@ -217,7 +218,7 @@ impl Remote {
             && (&self.credentials, &self.nkey) == (&other.credentials, &other.nkey)
     }
 
-    /// Names it as nats-server's log does.
+    /// Describes the remote as nats-server's log does.
     #[must_use]
     pub fn named(&self) -> String {
         let urls: Vec<_> = self.urls.iter().map(Self::shown).collect();
@@ -229,7 +230,7 @@ impl Remote {
         format!("urls={urls:?}, account={:?}{login}", self.local_account())
     }
 
-    /// A URL without its login.
+    /// Formats a URL without its credentials.
     fn shown(url: &RouteUrl) -> String {
         let scheme = match (url.websocket.is_some(), url.tls) {
             (true, true) => "wss",
@@ -240,7 +241,7 @@ impl Remote {
         format!("{scheme}://{}", url.address())
     }
 
-    /// Reads the URL of a hub.
+    /// Parses the URL of a hub.
     #[must_use]
     pub fn url(text: &str) -> Option<RouteUrl> {
         let text = text.trim();
@@ -270,7 +271,7 @@ impl Remote {
     }
 }
 
-/// The numbers of `2.10.1`; what follows them does not count.
+/// Parses a version such as `2.10.1`, ignoring any pre-release or build suffix.
 #[must_use]
 pub fn version(text: &str) -> Option<[u64; 3]> {
     let text = text.trim_start_matches('v');
@@ -281,15 +282,15 @@ pub fn version(text: &str) -> Option<[u64; 3]> {
 }
 
 impl LeafNodes {
-    /// Changes that a reload to `new` takes on.
+    /// The changes to the remotes in a reload to `new`.
     ///
     /// # Errors
-    /// A text for the log, for the first option that would need a restart.
+    /// A log message for the first option that would need a restart.
     pub fn changes(&self, new: &Self) -> Result<Hubs, String> {
         leafnode_changes(self, new)
     }
 
-    /// Checks what must hold before a server starts. Texts are nats-server's.
+    /// Validates the block before the server starts, with nats-server's error texts.
     pub(crate) fn check(&self, options: &Options, has_operators: bool) -> Result<(), StartError> {
         let fail = |text: String| Err(StartError(text));
         let has = |name: &str| {

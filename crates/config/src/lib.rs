@@ -1,6 +1,6 @@
-//! Typed options of the server: the configuration file, the command line, and what they mean together.
+//! The server's typed options, built from the configuration file and the command line.
 //!
-//! Reads no file itself: text and a source of includes and environment come in as arguments.
+//! Sans-IO: the caller supplies the text, and a source of includes and environment variables.
 //!
 //! ```
 //! use natterjack_config::{Options, load};

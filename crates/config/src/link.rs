@@ -15,7 +15,7 @@ pub struct Writes {
     pub retry: Option<bool>,
 }
 
-/// Reads a `write_timeout` as [`Writes::retry`].
+/// Parses a `write_timeout` into [`WritePolicy::retry`].
 pub(crate) fn write_timeout(value: &Value, f: &mut Findings) -> Option<bool> {
     match f.text(value)?.as_str() {
         "retry" => Some(true),

@@ -1,4 +1,4 @@
-//! Helpers at logins: a service that decides who a client is, and proxies that are trusted. Reads no file.
+//! Login settings beyond users and accounts: the auth callout, trusted proxies and admission limits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,21 +6,21 @@ use std::sync::Arc;
 use natterjack_auth::jwt::callout::Callout;
 use natterjack_auth::proxy::Proxies;
 
-/// Services and proxies that take part in logins.
+/// The auth callout, trusted proxies and admission limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Logins {
-    /// The service that decides, if there is one.
+    /// The auth callout service, if there is one.
     pub callout: Option<Arc<Callout>>,
     /// Trusted proxies, and the clients that must come through one.
     pub proxies: Proxies,
-    /// Leaf nodes that may be logged in at a time, by account.
+    /// Maximum concurrent leaf node connections, by account.
     pub leaf_nodes_max: BTreeMap<String, u64>,
     /// Whether `max_connections` is 0 or negative, which admits no client.
     pub refuses_clients: bool,
 }
 
-/// A list as Go prints it.
+/// Formats a list of keys as Go does.
 fn shown(keys: &[&String]) -> String {
     let keys: Vec<String> = keys.iter().map(|key| format!("{key:?}")).collect();
     format!("[{}]", keys.join(" "))

@@ -13,33 +13,33 @@ const SECOND_NS: i64 = 1_000_000_000;
 pub struct Mqtt {
     /// Address to listen on.
     pub host: String,
-    /// Port; 0 listens on none, -1 takes a free one.
+    /// Port; 0 disables the listener, -1 picks a free one.
     pub port: i32,
-    /// TLS of these clients.
+    /// TLS for MQTT clients.
     pub tls: Option<Tls>,
-    /// Their only user.
+    /// The single user for MQTT clients.
     pub user: Option<String>,
     /// The user's password.
     pub password: Option<String>,
-    /// A token instead, which they present as password.
+    /// A token instead of a user. Clients present it as their password.
     pub token: Option<String>,
-    /// How long they may take to log in, nanoseconds; 0 is as for all clients.
+    /// Authentication timeout, in nanoseconds; 0 uses that of other clients.
     pub auth_timeout_ns: u64,
-    /// User of those without credentials.
+    /// The user for clients without credentials.
     pub no_auth_user: Option<String>,
-    /// How long the acknowledgement of a message is waited for, nanoseconds.
+    /// How long to wait for an acknowledgement before redelivering, in nanoseconds.
     pub ack_wait_ns: i64,
-    /// Messages on their way to a subscription with QoS 1 or 2.
+    /// Maximum unacknowledged messages per QoS 1 or 2 subscription.
     pub max_ack_pending: u16,
-    /// How long an answer of JetStream is waited for, nanoseconds.
+    /// Timeout of JetStream API requests, in nanoseconds.
     pub api_timeout_ns: i64,
-    /// Domain whose JetStream keeps sessions and messages.
+    /// The JetStream domain that stores sessions and messages.
     pub domain: String,
     /// Replicas of the streams; 0 leaves it to the server.
     pub stream_replicas: i64,
-    /// Whether subscriptions are kept in memory.
+    /// Whether the consumers of subscriptions use memory storage.
     pub consumer_memory_storage: bool,
-    /// Time after which the subscriptions of a client that stays away end, nanoseconds; 0 is never.
+    /// Time after which the subscriptions of a disconnected client are removed, in nanoseconds; 0 is never.
     pub consumer_inactive_threshold_ns: u64,
     /// Whether publishing with QoS 2 is refused.
     pub reject_qos2_publish: bool,
@@ -72,14 +72,14 @@ impl Default for Mqtt {
 }
 
 impl Mqtt {
-    /// Whether there is a login for these clients alone.
+    /// Whether MQTT clients have their own user or token.
     #[must_use]
     pub const fn has_own_login(&self) -> bool {
         self.user.is_some() || self.token.is_some()
     }
 
-    /// Checks what must hold before a server starts, in nats-server's order. `in_cluster`: whether it listens for other
-    /// servers. `has_leaf_links`: whether JetStream may be behind a leaf connection.
+    /// Validates the block before the server starts, in nats-server's order. `in_cluster` is whether the server listens
+    /// for routes or gateways; `has_leaf_links` whether JetStream may be reachable over a leaf connection.
     pub(crate) fn check(
         &self,
         options: &Options,

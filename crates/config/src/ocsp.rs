@@ -1,34 +1,34 @@
-//! The status of certificates as configured: how the server shows that of its own, and how it checks those of others.
+//! OCSP configuration: stapling for the server's own certificates, and verification of other certificates.
 
 use crate::http_url::HttpUrl;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// When a server shows the status of its certificate, and what it does when that is revoked.
+/// When the server staples an OCSP response, and what it does if its certificate is revoked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// Where the certificate asks for it. A revoked one is left to clients to judge.
+    /// Staple if the certificate is marked must-staple. Clients decide what to do about a revocation.
     #[default]
     Auto,
-    /// Where the certificate asks for it. The server ends when it is revoked.
+    /// Staple if the certificate is marked must-staple. Shut down if it is revoked.
     Must,
-    /// Always. The server ends when it is revoked.
+    /// Always staple. Shut down if the certificate is revoked.
     Always,
-    /// Never.
+    /// Never staple.
     Never,
 }
 
-/// How the server learns and shows the status of its own certificates.
+/// OCSP stapling for the server's own certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stapling {
-    /// When it is shown.
+    /// When to staple.
     pub mode: Mode,
-    /// Responders to ask instead of the certificate's.
+    /// Responders to query instead of those named in the certificate.
     pub urls: Vec<HttpUrl>,
 }
 
-/// How the status of other sides' certificates is checked.
+/// OCSP verification of the other side's certificate (`ocsp_peer`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 #[expect(
@@ -36,17 +36,17 @@ pub struct Stapling {
     reason = "each is a switch of its own in the configuration"
 )]
 pub struct PeerCheck {
-    /// Whether it is.
+    /// Whether verification is enabled.
     pub verify: bool,
-    /// How long a responder may take, nanoseconds.
+    /// Timeout for responders, in nanoseconds.
     pub timeout_ns: u64,
-    /// How far the clocks of server and responder may be apart, nanoseconds.
+    /// Allowed clock skew between server and responder, in nanoseconds.
     pub skew_ns: u64,
-    /// How long an answer counts that does not say so itself, nanoseconds.
+    /// How long a response without a next-update time is valid, in nanoseconds.
     pub ttl_ns: u64,
     /// Whether a bad status is only logged.
     pub warn_only: bool,
-    /// Whether a certificate is accepted that its responder does not know.
+    /// Whether a certificate with the status "unknown" is accepted.
     pub unknown_is_good: bool,
     /// Whether a certificate is accepted while no responder answers, unless it is known to be revoked.
     pub allow_when_unreachable: bool,
@@ -67,7 +67,8 @@ impl Default for PeerCheck {
 }
 
 impl PeerCheck {
-    /// The check of other servers of a cluster, which show their status to each other: they may come back while no responder answers.
+    /// The check between servers that staple their status to each other. They may reconnect while no responder is
+    /// reachable.
     #[must_use]
     pub fn of_servers() -> Self {
         Self {
@@ -78,17 +79,17 @@ impl PeerCheck {
     }
 }
 
-/// Where the answers about other sides' certificates are remembered.
+/// The cache of OCSP responses about other certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cache {
-    /// Whether they are at all.
+    /// Whether the cache is enabled.
     pub is_on: bool,
-    /// Folder of the file that outlives the server.
+    /// The directory of the cache file.
     pub folder: String,
-    /// Whether revocations are kept when their time is over.
+    /// Whether revocations stay cached after their responses expire.
     pub preserve_revoked: bool,
-    /// Time between two writes of the file, nanoseconds.
+    /// Interval between writes of the cache file, in nanoseconds.
     pub save_interval_ns: u64,
 }
 

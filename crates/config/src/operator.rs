@@ -1,4 +1,4 @@
-//! Operator mode: its options in the file, and accounts from tokens converted to options. Reads no file.
+//! Operator mode: its configuration, and the conversion of account JWTs to options. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use crate::settings::Settings;
 use crate::table::operator::check_sentinel;
 use crate::tls::Tls;
 
-/// A text of the file and where it stands.
+/// A string from the configuration file, with its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
     /// The text.
     pub text: String,
-    /// Where it stands.
+    /// Its position, `file:line:column`.
     pub place: String,
 }
 
-/// Where tokens of accounts are.
+/// The account resolver: where account JWTs come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Resolver {
     /// In the configuration only.
     Memory,
-    /// In a folder, which requests to the system account change.
+    /// In a directory, which is updated by requests to the system account.
     Full(Folder),
-    /// In a folder with the accounts used here; others are requested from servers that have them.
+    /// In a directory that caches the accounts in use; others are fetched from servers that have them.
     Cache(Folder),
     /// On an account server.
     Url(HttpUrl),
 }
 
 impl Resolver {
-    /// The folder with tokens, if there is one.
+    /// The directory of JWTs, if there is one.
     #[must_use]
     pub const fn folder(&self) -> Option<&Folder> {
         match self {
@@ -49,34 +49,34 @@ impl Resolver {
         }
     }
 
-    /// Whether accounts that are not here can be asked for.
+    /// Whether accounts can be fetched or pushed at run time.
     #[must_use]
     pub const fn is_growing(&self) -> bool {
         !matches!(self, Self::Memory)
     }
 }
 
-/// A folder with a file `<key>.jwt` for each account.
+/// A resolver directory, with a file `<key>.jwt` for each account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Folder {
-    /// The folder.
+    /// The path.
     pub dir: String,
-    /// Accounts that it may have.
+    /// Maximum number of accounts.
     pub limit: Option<usize>,
     /// Whether accounts may be deleted by request.
     pub allow_delete: bool,
-    /// Whether their files go for good, and are not only renamed.
+    /// Whether the files of deleted accounts are removed rather than renamed.
     pub hard_delete: bool,
-    /// Interval at which other servers of the cluster are asked for missed tokens, nanoseconds.
+    /// Interval for syncing missed JWTs from the other servers of the cluster, in nanoseconds.
     pub interval_ns: u64,
-    /// Time for which a fetched token is cached, nanoseconds; 0 is for ever.
+    /// How long a fetched JWT is cached, in nanoseconds; 0 is for ever.
     pub ttl_ns: u64,
-    /// How long other servers may take to answer, nanoseconds.
+    /// Timeout for lookups from other servers, in nanoseconds.
     pub timeout_ns: u64,
 }
 
-/// Longest wait for an account, nanoseconds.
+/// The default timeout for fetching an account, in nanoseconds.
 pub const FETCH_TIMEOUT_NS: u64 = 1_900_000_000;
 
 impl Default for Folder {
@@ -93,23 +93,23 @@ impl Default for Folder {
     }
 }
 
-/// Operators whose accounts a server serves, and where the accounts' tokens are.
+/// The trusted operators and the account resolver.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OperatorMode {
-    /// Tokens of operators, or files with them.
+    /// Operator JWTs, or the paths of files that contain them.
     pub operators: Vec<Written>,
-    /// Keys of operators instead of tokens.
+    /// Operator keys, as an alternative to JWTs.
     pub trusted_keys: Vec<String>,
-    /// Where tokens of accounts are.
+    /// The account resolver.
     pub resolver: Option<Resolver>,
     /// TLS for an account server.
     pub tls: Option<Tls>,
-    /// Tokens of accounts by their keys.
+    /// Preloaded account JWTs, by account key.
     pub preload: BTreeMap<String, String>,
-    /// The only accounts whose users may connect, if there are any.
+    /// If not empty, the only accounts whose users may connect.
     pub pinned_accounts: Vec<String>,
-    /// The token of clients that present none.
+    /// The default JWT for clients that present none.
     pub default_sentinel: Option<String>,
 }
 
@@ -126,7 +126,7 @@ fn fail<T>(text: impl Into<String>) -> Result<T, StartError> {
 }
 
 impl Settings {
-    /// Checks what cannot be beside operators.
+    /// Rejects settings that conflict with operator mode.
     fn check_beside_operators(&self, operators: &[Claims<OperatorClaims>]) -> Result<(), StartError> {
         let (mode, options) = (&self.operators, &self.options);
         if operators.is_empty() {
@@ -187,11 +187,11 @@ impl Settings {
         }
     }
 
-    /// Trusts the file's `operators`, and adds the accounts that they vouch for at the second `now_s`.
+    /// Trusts the file's `operators`, and adds the preloaded accounts, validated at the Unix time `now_s`.
     /// [`Settings::remarks`] lists what was ignored.
     ///
     /// # Errors
-    /// [`StartError`]: something else in the file speaks against it, or the system account is missing.
+    /// [`StartError`] if another setting conflicts with operator mode, or the system account is missing.
     pub fn trust(&mut self, operators: Vec<Claims<OperatorClaims>>, now_s: i64) -> Result<(), StartError> {
         // [`Settings::check`] refuses keys that are not supported.
         if !self.options.unsupported.is_empty() {
@@ -274,7 +274,7 @@ impl Settings {
         }
     }
 
-    /// Replaces the accounts of the options by those of `trust`.
+    /// Replaces the configured accounts with those of `trust`.
     pub fn take_on(&mut self, trust: Arc<Trust>, now_s: i64) {
         let drafts = trust.drafts(now_s);
         let (links, errors) = Links::gather(&drafts.drafts);
@@ -282,7 +282,7 @@ impl Settings {
         self.remarks.extend(errors);
         self.links = links;
         self.options.accounts = trust.tenants().map(|tenant| account(tenant)).collect();
-        // Its own token may come later.
+        // The system account's JWT may arrive later.
         let system = &self.options.system_account;
         if !system.is_empty() && trust.tenant(system).is_none() {
             self.options.accounts.push(Account {
@@ -294,7 +294,7 @@ impl Settings {
     }
 }
 
-/// The account of `tenant` as if it were written in the file. Its users are known by their tokens only.
+/// Converts `tenant` to an account as if it were configured in the file. It has no users, since those come as JWTs.
 fn account(tenant: &Tenant) -> Account {
     let claims = &tenant.claims.body;
     let limits = &claims.limits;
@@ -323,7 +323,7 @@ fn account(tenant: &Tenant) -> Account {
     }
 }
 
-/// Limits of streams as options have them.
+/// Converts the JetStream limits of an account JWT to options.
 #[must_use]
 pub fn jetstream(limits: &JetStreamLimits) -> AccountJetStream {
     // For these, 0 is no limit.

@@ -1,4 +1,4 @@
-//! Options of a server, typed and with defaults. Holds no rule about files or flags.
+//! The typed options of a server, with their defaults. Files and flags are parsed elsewhere.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,9 +23,9 @@ pub struct Logging {
     pub trace_verbose: bool,
     /// Log headers only of traced messages.
     pub trace_headers: bool,
-    /// Put the time before each line.
+    /// Prefix each line with a timestamp.
     pub time: bool,
-    /// In UTC.
+    /// Use UTC timestamps.
     pub time_utc: bool,
     /// File instead of standard error.
     pub file: Option<String>,
@@ -57,37 +57,37 @@ impl Default for Logging {
 /// Limits of client connections.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limits {
-    /// Client connections; 0 is unlimited.
+    /// Maximum client connections; 0 is unlimited.
     pub max_connections: u64,
-    /// Subscriptions of a connection; 0 is unlimited.
+    /// Maximum subscriptions per connection; 0 is unlimited.
     pub max_subscriptions: u64,
-    /// Tokens of a subscription's subject; 0 is unlimited.
+    /// Maximum tokens in a subscription's subject; 0 is unlimited.
     pub max_subscription_tokens: usize,
-    /// Arguments of a control line, bytes.
+    /// Maximum length of a control line's arguments, in bytes.
     pub max_control_line_bytes: usize,
-    /// Headers plus payload of a message, bytes.
+    /// Maximum size of a message's headers and payload, in bytes.
     pub max_payload_bytes: usize,
-    /// Bytes waiting for a slow client before it is dropped.
+    /// Maximum bytes pending for a client before it is closed as a slow consumer.
     pub max_pending_bytes: usize,
     /// Longest time to write pending bytes, nanoseconds.
     pub write_deadline_ns: u64,
-    /// Whether the deadline begins anew whenever a client takes something: `write_timeout: retry`.
+    /// Whether the write deadline restarts whenever the client accepts some data: `write_timeout: retry`.
     pub write_retry: bool,
-    /// Between pings, nanoseconds.
+    /// Ping interval, in nanoseconds.
     pub ping_interval_ns: u64,
-    /// Pings that may go unanswered.
+    /// Maximum unanswered pings.
     pub ping_max: u32,
     /// Closed connections remembered for monitoring.
     pub max_closed_clients: usize,
     /// How long lame duck mode spreads disconnects, nanoseconds.
     pub lame_duck_duration_ns: u64,
-    /// How long lame duck mode waits first, nanoseconds.
+    /// Grace period before lame duck mode starts closing clients, in nanoseconds.
     pub lame_duck_grace_ns: u64,
-    /// Bytes an unauthenticated connection may send. Ours.
+    /// Maximum bytes that an unauthenticated connection may send. Not in nats-server.
     pub pre_auth_bytes_max: usize,
-    /// Unauthenticated connections at a time. Ours; 0 is unlimited.
+    /// Maximum unauthenticated connections; 0 is unlimited. Not in nats-server.
     pub pre_auth_connections_max: u64,
-    /// Unauthenticated connections from one address at a time. Ours; 0 is unlimited.
+    /// Maximum unauthenticated connections per IP address; 0 is unlimited. Not in nats-server.
     pub pre_auth_connections_per_address_max: u64,
 }
 
@@ -146,11 +146,11 @@ pub struct AccountJetStream {
     pub max_consumers: i64,
     /// Streams must set `max_bytes`.
     pub max_bytes_required: bool,
-    /// Bytes of one memory stream.
+    /// Maximum bytes per memory stream.
     pub memory_max_stream_bytes: i64,
-    /// Bytes of one file stream.
+    /// Maximum bytes per file stream.
     pub disk_max_stream_bytes: i64,
-    /// Unacknowledged messages of a consumer.
+    /// Maximum unacknowledged messages per consumer.
     pub max_ack_pending: i64,
 }
 
@@ -174,7 +174,7 @@ impl Default for AccountJetStream {
 pub struct MessageTrace {
     /// The subject traces go to.
     pub dest: String,
-    /// Share of those messages that is traced, percent.
+    /// Percentage of those messages that are traced.
     pub sampling: u8,
 }
 
@@ -193,36 +193,36 @@ pub struct Account {
     pub mappings: Vec<Mapping>,
     /// Where messages are traced to.
     pub trace: Option<MessageTrace>,
-    /// Connections at a time.
+    /// Maximum concurrent connections.
     pub max_connections: Option<u64>,
-    /// Subscriptions of a connection.
+    /// Maximum subscriptions per connection.
     pub max_subscriptions: Option<u64>,
-    /// Headers plus payload of a message, bytes.
+    /// Maximum size of a message's headers and payload, in bytes.
     pub max_payload_bytes: Option<usize>,
 }
 
-/// When written data is forced to disk.
+/// When written data is synced to disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Sync {
-    /// Before it is acknowledged; writers share a sync. Our default.
+    /// Before it is acknowledged, with group commit. This is the default.
     #[default]
     Always,
-    /// Every so many nanoseconds, as nats-server does by default.
+    /// At this interval in nanoseconds, as nats-server does by default.
     Interval(u64),
 }
 
-/// A text that must not be shown.
+/// A string that is redacted in debug output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// Takes the text.
+    /// Wraps `text`.
     #[must_use]
     pub const fn new(text: String) -> Self {
         Self(text)
     }
 
-    /// The text, for the one who needs it.
+    /// Returns the secret string.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -248,61 +248,62 @@ pub enum Cipher {
 /// JetStream of the server.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JetStream {
-    /// Whether it is on.
+    /// Whether JetStream is enabled.
     pub enabled: bool,
     /// Refuse unknown JSON fields in requests.
     pub strict: bool,
-    /// Folder under which `jetstream/` is made.
+    /// The directory in which `jetstream/` is created.
     pub store_dir: Option<String>,
     /// Memory for streams, bytes; `None` is three quarters of the machine's.
     pub max_memory_bytes: Option<u64>,
     /// Disk for streams, bytes; `None` is three quarters of the free space.
     pub max_store_bytes: Option<u64>,
-    /// When data is forced to disk.
+    /// When data is synced to disk.
     pub sync: Sync,
     /// Domain.
     pub domain: String,
-    /// Key for encryption at rest; an empty one is none.
+    /// Key for encryption at rest. An empty key counts as unset.
     pub key: Option<Secret>,
-    /// The key before.
+    /// The previous encryption key, for key rotation.
     pub previous_key: Option<Secret>,
     /// How data is encrypted.
     pub cipher: Cipher,
-    /// Bytes of memory for indexes; `None` is a fraction of the machine's. Ours.
+    /// Memory for indexes, in bytes; `None` is a fraction of the machine's. Not in nats-server.
     pub memory_budget_bytes: Option<u64>,
-    /// Unacknowledged messages of a consumer, at most; 0 is unlimited.
+    /// Maximum unacknowledged messages per consumer; 0 is unlimited.
     pub max_ack_pending: i64,
-    /// Replicated streams and consumers of the server; 0 is unlimited. A server alone has none.
+    /// Maximum replicated streams and consumers on the server; 0 is unlimited. A standalone server has none.
     pub max_ha_assets: i64,
     /// Largest pull batch; 0 is unlimited.
     pub max_request_batch: i64,
     /// Longest duplicate window, nanoseconds; 0 is unlimited.
     pub max_duplicate_window_ns: u64,
-    /// Consumers of a stream that sets no limit.
+    /// Maximum consumers of a stream that sets no limit itself.
     pub default_max_consumers: i64,
-    /// Messages waiting to be stored, per stream; beyond it they are refused. Without it publishers wait.
+    /// Maximum messages waiting to be stored per stream; more are refused. If unset, publishers get backpressure
+    /// instead.
     pub max_buffered_messages: Option<usize>,
-    /// Bytes waiting to be stored, per stream; as above.
+    /// Like `max_buffered_messages`, in bytes.
     pub max_buffered_bytes: Option<usize>,
-    /// API requests that may wait; all are dropped when they are more. Without it requesters wait.
+    /// Maximum queued API requests; beyond that, all are dropped. If unset, requesters get backpressure instead.
     pub request_queue_limit: Option<usize>,
-    /// Information requests waiting; without it the limit of all requests.
+    /// Maximum queued info requests; defaults to `request_queue_limit`.
     pub info_queue_limit: Option<usize>,
-    /// Atomic batches of a stream at a time.
+    /// Maximum atomic batches in flight per stream.
     pub max_batch_inflight_per_stream: Option<usize>,
-    /// Atomic batches of the server at a time.
+    /// Maximum atomic batches in flight on the server.
     pub max_batch_inflight_total: Option<usize>,
-    /// Messages of an atomic batch.
+    /// Maximum messages per atomic batch.
     pub max_batch_size: usize,
-    /// How long a batch may stand still, nanoseconds.
+    /// Inactivity timeout of an atomic batch, in nanoseconds.
     pub batch_timeout_ns: u64,
-    /// Tag that sets replicas apart.
+    /// Prefix of a server tag that must differ between the replicas of a stream.
     pub unique_tag: String,
-    /// Whether leaf nodes extend it: for clusters. Has no effect here.
+    /// Whether a leaf node extends its hub's JetStream: `will_extend` or `no_extend`.
     pub extension_hint: String,
-    /// Bytes on their way to replicas that catch up, 0 for the default. Has no effect here.
+    /// Maximum bytes in flight to replicas that are catching up; 0 is the default. Accepted, but has no effect.
     pub max_catchup_bytes: i64,
-    /// Reads and writes of files at a time. Has no effect here: few threads do them all.
+    /// Maximum concurrent file operations. Accepted, but has no effect: a few threads do all file I/O.
     pub concurrent_io_max: i64,
 }
 
@@ -341,12 +342,12 @@ impl Default for JetStream {
     }
 }
 
-/// A key that is understood, but whose feature is not here yet.
+/// A recognized key whose feature is not supported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unsupported {
     /// The key, with its section.
     pub key: String,
-    /// Where it stands.
+    /// Its position, `file:line:column`.
     pub place: String,
 }
 
@@ -361,13 +362,13 @@ pub struct Options {
     pub server_name: String,
     /// Listen address.
     pub host: String,
-    /// Listen port; -1 takes a free one.
+    /// Listen port; -1 picks a free one.
     pub port: i32,
-    /// Address told to clients.
+    /// The address advertised to clients.
     pub client_advertise: String,
     /// Monitoring address; the listen address if empty.
     pub http_host: String,
-    /// Monitoring port; 0 is off, -1 takes a free one.
+    /// Monitoring port; 0 is off, -1 picks a free one.
     pub http_port: i32,
     /// Prefix of monitoring paths.
     pub http_base_path: String,
@@ -375,7 +376,7 @@ pub struct Options {
     pub logging: Logging,
     /// File for the process id.
     pub pid_file: Option<String>,
-    /// Folder for the ports file.
+    /// Directory for the ports file.
     pub ports_file_dir: Option<String>,
     /// Limits.
     pub limits: Limits,
@@ -393,7 +394,7 @@ pub struct Options {
     pub accounts: Vec<Account>,
     /// Mappings of the global account.
     pub mappings: Vec<Mapping>,
-    /// User of connections without credentials.
+    /// The user that connections without credentials log in as.
     pub no_auth_user: Option<String>,
     /// Name of the system account; empty is the built-in one.
     pub system_account: String,
@@ -401,9 +402,9 @@ pub struct Options {
     pub no_system_account: bool,
     /// JetStream.
     pub jetstream: JetStream,
-    /// Domains in which accounts have their JetStream: their requests to the API go there.
+    /// The default JetStream domain of each account, to which its API requests are routed.
     pub default_domains: BTreeMap<String, String>,
-    /// Top-level storage folder.
+    /// The top-level `store_dir`.
     pub store_dir: Option<String>,
     /// Tags.
     pub tags: Vec<String>,
@@ -411,7 +412,7 @@ pub struct Options {
     pub metadata: BTreeMap<String, String>,
     /// Feature flags set in the configuration.
     pub feature_flags: BTreeMap<String, bool>,
-    /// Keys whose features are not here yet.
+    /// Keys whose features are not supported.
     pub unsupported: Vec<Unsupported>,
     /// The configuration file, if any.
     pub config_file: Option<String>,
@@ -467,8 +468,8 @@ impl Options {
         }
     }
 
-    /// Whether the file names no account but the system account, and no logins. Then everybody may connect, to the global
-    /// account, as in nats-server.
+    /// Whether the system account is the only configured account and there is no authorization. As in nats-server, any
+    /// client may then connect to the global account.
     #[must_use]
     pub fn names_only_the_system_account(&self) -> bool {
         let auth = &self.authorization;
@@ -481,7 +482,7 @@ impl Options {
         only && !said && self.no_auth_user.is_none() && !self.no_system_account
     }
 
-    /// Folder for storage: JetStream's own, or the top-level one.
+    /// The storage directory: the `store_dir` of the `jetstream` block, or else the top-level one.
     #[must_use]
     pub fn storage(&self) -> Option<&str> {
         self.jetstream.store_dir.as_deref().or(self.store_dir.as_deref())

@@ -1,4 +1,4 @@
-//! Settings of the log and the console that [`crate::Options`] have no place for. Reads no file.
+//! Log and web console settings that are not part of [`crate::Options`].
 
 use crate::table::presentation::{REPORTS, SYSLOG, TOP};
 
@@ -15,7 +15,7 @@ pub enum SyslogAddress {
     Unix(String),
 }
 
-/// Form of the log, syslog, and what the console shows.
+/// Log format, syslog and web console settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 #[expect(
@@ -27,7 +27,7 @@ pub struct Presentation {
     pub json_log: bool,
     /// Serve the console with the monitoring pages.
     pub console: bool,
-    /// Let users look at messages there.
+    /// Let users view messages in the console.
     pub console_messages: bool,
     pub(crate) syslog: bool,
     pub(crate) remote_syslog: String,
@@ -57,7 +57,7 @@ impl Presentation {
         keys.filter_map(|key| key.reload.line(self, new)).collect()
     }
 
-    /// Whether failed attempt number `attempt`, counted from 1, to reach another server is logged.
+    /// Whether to log the failed connection attempt number `attempt` (counted from 1) to another server.
     #[must_use]
     pub fn reports_failure(&self, attempt: u32, is_reconnect: bool) -> bool {
         let every = if is_reconnect {

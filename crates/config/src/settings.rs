@@ -1,4 +1,4 @@
-//! All settings of a server: its own options and the sections that connect it with others.
+//! The complete configuration of a server: its `Options`, and the sections for listeners, links, TLS and operator mode.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::presentation::Presentation;
 use crate::tls::Encryption;
 use crate::websocket::WebSocket;
 
-/// Keys that options have no place for, but settings have.
+/// Keys that `Options` alone does not support, but `Settings` does.
 const TAKEN: [&str; 40] = [
     "authorization.auth_callout",
     "authorization.auth_hook",
@@ -64,7 +64,7 @@ const TAKEN: [&str; 40] = [
     "remote_syslog",
 ];
 
-/// [`Options`] with what connects a server to others.
+/// The complete configuration of a server: [`Options`] and all other sections.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Settings {
@@ -72,27 +72,27 @@ pub struct Settings {
     pub options: Options,
     /// Its cluster, if it belongs to one.
     pub cluster: Option<Cluster>,
-    /// Its port for WebSocket clients, if it has one.
+    /// The WebSocket listener, if there is one.
     pub websocket: Option<WebSocket>,
-    /// How it serves clients that speak MQTT.
+    /// The MQTT listener.
     pub mqtt: Mqtt,
     /// The gateway to other clusters, if it has one.
     pub gateways: Option<Gateways>,
-    /// Leaf nodes that may come, and hubs to go to.
+    /// The leaf node listener and remotes.
     pub leafnodes: Option<LeafNodes>,
     /// Exports and imports of its accounts.
     pub links: Links,
     /// Encryption of connections from clients and to the monitoring port.
     pub encryption: Encryption,
-    /// Services and proxies that take part in logins.
+    /// The auth callout, trusted proxies and admission limits.
     pub logins: Logins,
-    /// Form of the log, and what the console shows.
+    /// Log format, syslog and web console settings.
     pub presentation: Presentation,
-    /// Operators, and where their accounts are.
+    /// The operators and the account resolver.
     pub operators: OperatorMode,
-    /// Operators and accounts that the server trusts, once [`Settings::trust`] has seen the operators' tokens.
+    /// The trusted operators and accounts, once [`Settings::trust`] has been called with the operator JWTs.
     pub trust: Option<Arc<Trust>>,
-    /// Log lines about settings and accounts' tokens that are partly ignored.
+    /// Log lines about settings and account JWTs that are partly ignored.
     pub remarks: Vec<String>,
 }
 
@@ -106,7 +106,8 @@ impl From<Options> for Settings {
 }
 
 impl Settings {
-    /// Reads `text`, which came from `file`, over earlier settings; gives warnings, which `-t` treats as errors.
+    /// Parses `text`, which came from `file`, and applies it on top of the current settings. Returns warnings, which
+    /// `-t` treats as errors.
     ///
     /// ```
     /// use natterjack_config::Settings;
@@ -117,7 +118,7 @@ impl Settings {
     /// ```
     ///
     /// # Errors
-    /// Everything that is wrong, one line each, as nats-server prints it behind its name.
+    /// All errors, one line each, as nats-server prints them after its program name.
     pub fn load(
         &mut self,
         text: &str,
@@ -148,7 +149,7 @@ impl Settings {
         Ok(loaded.warnings)
     }
 
-    /// Gives a cluster without a name that of its gateway.
+    /// Names an unnamed cluster after its gateway.
     pub(crate) fn name_cluster(&mut self) {
         if let (Some(cluster), Some(gateways)) = (&mut self.cluster, &self.gateways)
             && cluster.name.is_empty()
@@ -157,10 +158,10 @@ impl Settings {
         }
     }
 
-    /// Checks what must hold before a server starts.
+    /// Validates the settings before the server starts.
     ///
     /// # Errors
-    /// [`StartError`] with the first text.
+    /// [`StartError`] for the first problem.
     pub fn check(&self) -> Result<(), StartError> {
         check_in_mode(&self.options, self.operators.is_on())?;
         self.check_advertised()?;
@@ -215,7 +216,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Checks the addresses that clients and other servers are told to connect to.
+    /// Checks the addresses advertised to clients and other servers.
     fn check_advertised(&self) -> Result<(), StartError> {
         let addresses = [
             ("ClientAdvertise", Some(&self.options.client_advertise)),

@@ -1,6 +1,6 @@
-//! Bytes in words, as the log has them.
+//! Formats byte counts for the log.
 
-/// `bytes` in the largest unit of which there is one.
+/// Formats `bytes` in the largest unit that fits, such as `19.53 KB`.
 #[must_use]
 pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KB", "MB", "GB", "TB", "PB", "EB"];

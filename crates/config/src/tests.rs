@@ -4,9 +4,9 @@ use natterjack_conf::NoSource;
 
 use super::*;
 
-/// Cases of `testdata/check.txt`: a configuration on one line (`\n` for line ends), ` => `, then `ok` or nats-server's lines
-/// joined by ` | `, as `testdata/record.py` writes them. Lines that begin with `~` differ on purpose: nats-server prints
-/// addresses, panics, or takes what is no map.
+/// Runs the cases in `testdata/check.txt`, as written by `testdata/record.py`: a configuration on one line (`\n` for
+/// newlines), ` => `, then `ok` or nats-server's lines joined by ` | `. Lines that begin with `~` differ on purpose:
+/// there nats-server prints addresses, panics, or accepts a value that is not a map.
 #[test]
 fn verdicts_are_those_of_nats_server() {
     let text = include_str!("../testdata/check.txt");
@@ -60,7 +60,7 @@ fn start_checks() {
         text("max_payload: 2MB\nmax_pending: 1MB"),
         "max_payload (2097152) cannot be higher than max_pending (1048576)"
     );
-    // As a flag gives it: the file's is refused where it stands.
+    // Set as a flag would set it: in a file, the parser already rejects it.
     let spaced = Options {
         server_name: "a b".into(),
         ..Options::default()
@@ -73,7 +73,7 @@ fn start_checks() {
         text("no_auth_user: x"),
         "no_auth_user: \"x\" present, but users/nkeys are not defined"
     );
-    // For callers that only want the options.
+    // `Options` alone does not support these keys.
     assert!(text("tls { cert_file: x, key_file: y }").contains("\"tls\" is not supported"));
     assert!(text("accounts { A { imports: [] } }").contains("accounts.imports"));
 }

@@ -1,4 +1,4 @@
-//! TLS as configured: which files, who must show a certificate, and when the handshake comes. Reads no file.
+//! TLS configuration: certificate files, client verification and handshake order. Does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -39,27 +39,27 @@ pub enum Handshake {
     reason = "each is a switch of its own in the configuration"
 )]
 pub struct Tls {
-    /// Where the block stands, `file:line:column`; empty where flags took its place.
+    /// The block's position, `file:line:column`; empty if flags replaced it.
     pub place: String,
-    /// Certificates of this server: the first that suits a client is shown.
+    /// The server's certificates. The first that matches the client's request is presented.
     pub certificates: Vec<KeyPair>,
-    /// Whether they stand in a list.
+    /// Whether they were configured as a `certs` list.
     pub is_list: bool,
-    /// File with the authorities whose certificates are accepted; without one those that the system knows.
+    /// The CA certificate file; if unset, the system's roots are used.
     pub ca_file: Option<String>,
-    /// Whether clients must show a certificate.
+    /// Whether clients must present a certificate.
     pub verify: bool,
-    /// Whether the certificate says which user a client is.
+    /// Whether the certificate is mapped to a user (`verify_and_map`).
     pub map: bool,
     /// Whether the certificate of another server must name the host of a configured route.
     pub check_known_urls: bool,
-    /// Whether certificates of servers that are connected to are accepted unseen.
+    /// Whether outbound connections skip certificate verification.
     pub insecure: bool,
     /// How long a handshake may take, nanoseconds; 0 is the default.
     pub timeout_ns: u64,
     /// Which comes first, the handshake or INFO.
     pub handshake: Handshake,
-    /// Handshakes of a second; 0 is no limit.
+    /// Maximum handshakes per second; 0 is unlimited.
     pub rate_limit: u64,
     /// SHA-256 of the public keys that are accepted, in lower case; empty accepts all.
     pub pinned: BTreeSet<String>,
@@ -69,7 +69,7 @@ pub struct Tls {
     pub cipher_suites: Vec<String>,
     /// Groups for the key exchange by nats-server's names, in order; empty allows all.
     pub curves: Vec<String>,
-    /// How it is checked that certificates of the other side are not revoked.
+    /// OCSP verification of the other side's certificate.
     pub ocsp_peer: PeerCheck,
     /// Whether it is for connections between servers.
     pub(crate) is_for_servers: bool,
@@ -86,39 +86,39 @@ impl Tls {
         }
     }
 
-    /// How long a client may take to log in where nothing is configured: a second more than for the handshake.
+    /// The default authentication timeout with TLS: one second more than the handshake timeout.
     #[must_use]
     pub const fn auth_timeout_ns(&self) -> u64 {
         self.timeout_ns() + SECOND_NS
     }
 }
 
-/// Encryption of what clients and monitoring see.
+/// TLS settings of the client and monitoring listeners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Encryption {
     /// TLS of clients, and of monitoring over HTTPS.
     pub tls: Option<Tls>,
-    /// Whether clients may do without it.
+    /// Whether clients may connect without TLS.
     pub allow_non_tls: bool,
-    /// Port for monitoring over HTTPS; 0 is off, -1 takes a free one.
+    /// Port for monitoring over HTTPS; 0 is off, -1 picks a free one.
     pub https_port: i32,
-    /// Its address; without one that of HTTP.
+    /// The HTTPS listen address; empty uses that of HTTP.
     pub https_host: String,
-    /// How the server shows that its certificates are not revoked.
+    /// OCSP stapling.
     pub ocsp: Stapling,
-    /// Where answers about certificates of others are remembered.
+    /// The OCSP response cache.
     pub ocsp_cache: Cache,
 }
 
 impl Encryption {
-    /// Whether clients that speak no TLS are refused.
+    /// Whether clients must use TLS.
     #[must_use]
     pub fn is_required(&self) -> bool {
         self.tls.is_some() && !self.allow_non_tls
     }
 
-    /// Whether clients have the choice.
+    /// Whether TLS is offered but optional.
     #[must_use]
     pub fn is_available(&self) -> bool {
         self.tls.is_some() && self.allow_non_tls
@@ -139,7 +139,7 @@ impl Encryption {
         same("TLSMap", a.map, b.map)?;
         same("TLSRateLimit", a.rate_limit, b.rate_limit)?;
         let mut lines = Vec::new();
-        // nats-server reads the files anew each time, and says so.
+        // nats-server reloads the files and logs this on every reload.
         if new.tls.is_some() {
             lines.push("Reloaded: tls = enabled".to_owned());
         } else if self.tls.is_some() {
@@ -172,7 +172,7 @@ impl Encryption {
     }
 }
 
-/// Whether the handshake comes first, and how long it is waited for.
+/// Whether the handshake comes first, and the fallback delay.
 const fn parts(handshake: Handshake) -> (bool, u64) {
     match handshake {
         Handshake::AfterInfo => (false, 0),

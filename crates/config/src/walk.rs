@@ -1,4 +1,4 @@
-//! Reading typed values out of the tree, collecting what is wrong with its place. Reads no file.
+//! Reads typed values from the parsed tree, and collects errors with their positions.
 
 use std::num::IntErrorKind;
 
@@ -46,7 +46,7 @@ impl Findings {
         });
     }
 
-    /// Reads a block that nats-server reads as a whole: whatever in it is of a wrong type it places at `value`.
+    /// Runs `read`, reporting all type mismatches at the position of `value`, as nats-server does for some blocks.
     pub(crate) fn framed(&mut self, value: &Value, read: impl FnOnce(&mut Self)) {
         let before = self.frame.replace(place(value));
         read(self);
@@ -69,7 +69,7 @@ impl Findings {
         None
     }
 
-    /// A name or secret; an empty one is none, as templates write it where nothing is set.
+    /// Reads a name or secret. An empty string counts as unset, since templates write that for missing values.
     pub(crate) fn name(&mut self, value: &Value) -> Option<String> {
         self.text(value).filter(|text| !text.is_empty())
     }
@@ -90,7 +90,7 @@ impl Findings {
         None
     }
 
-    /// A port. One that cannot be listened on is refused when it is to be, unless its number does not even fit.
+    /// Reads a port. Only a number that does not fit an `i32` is rejected here; the range is checked when listening.
     pub(crate) fn port(&mut self, value: &Value) -> Option<i32> {
         let n = self.integer(value)?;
         let port = i32::try_from(n).ok();
@@ -100,7 +100,7 @@ impl Findings {
         port
     }
 
-    /// A count or size. nats-server takes negative ones, which say nothing here.
+    /// Reads a count or size. Negative values, which nats-server accepts, are ignored.
     pub(crate) fn count(&mut self, value: &Value) -> Option<u64> {
         u64::try_from(self.integer(value)?).ok()
     }
@@ -146,7 +146,7 @@ impl Findings {
             .ok()
     }
 
-    /// The same where nats-server names neither field nor place.
+    /// Like `go_duration`, but the error names neither field nor position, as in nats-server.
     pub(crate) fn bare_duration(&mut self, value: &Value) -> Option<u64> {
         let text = self.text(value)?;
         Nanos::parse(&text)
@@ -177,7 +177,7 @@ impl Findings {
         }
     }
 
-    /// One string or a list of them, as value of `name`.
+    /// Reads a string or a list of strings, as the value of `name`.
     pub(crate) fn texts(&mut self, name: &str, value: &Value) -> Vec<String> {
         let items = match &value.kind {
             Kind::Text(text) => return vec![text.clone()],
@@ -218,12 +218,12 @@ impl Findings {
         map.into_iter().flatten()
     }
 
-    /// Reports a value of another type than `what`, and shows it as nats-server does.
+    /// Reports that `value` is not a `what`, and formats it as nats-server does.
     pub(crate) fn expected(&mut self, value: &Value, what: &str) {
         self.error(value, format!("Expected {what}, got {}", value.go_value()));
     }
 
-    /// A whole number called `field`.
+    /// Reads the integer value of `field`.
     pub(crate) fn number(&mut self, field: &str, value: &Value) -> Option<i64> {
         if let Kind::Integer(n) = value.kind {
             return Some(n);
@@ -270,7 +270,7 @@ fn storage_size(text: &str) -> Result<i64, String> {
 }
 
 impl Findings {
-    /// Reads where a server listens; a bare port leaves the host as it is.
+    /// Reads a listen address. A bare port leaves `host` unchanged.
     pub(crate) fn address(&mut self, value: &Value, host: &mut String, port: &mut i32) {
         match listen(value) {
             Ok((named, number)) => {
@@ -284,11 +284,11 @@ impl Findings {
     }
 }
 
-/// `host:port`, a bare port, or a host in brackets.
+/// Parses `host:port` or a bare port. An IPv6 host must be in brackets.
 pub(crate) fn listen(value: &Value) -> Result<(String, i32), String> {
     let bad = |text: &str| format!("could not parse address string {text:?}");
     match &value.kind {
-        // A number above 65535 is refused when it is to be listened on.
+        // A port above 65535 is rejected when listening.
         Kind::Integer(port) => match i32::try_from(*port) {
             Ok(port) => Ok((String::new(), port)),
             Err(_) => Err(format!("invalid port {port}")),

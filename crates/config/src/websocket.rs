@@ -1,4 +1,4 @@
-//! Options of the port for WebSocket clients: its address, the pages that may connect, and their logins. Reads no file.
+//! Configuration of the WebSocket listener: its address, allowed origins and logins.
 
 use crate::check::{StartError, no_auth_user};
 use crate::options::{Options, Secret};
@@ -21,23 +21,23 @@ const OWN_PREFIX: &str = "Sec-WebSocket-";
 pub struct WebSocket {
     /// Address to listen on.
     pub host: String,
-    /// Port; 0 listens for none, -1 takes a free one.
+    /// Port; 0 disables the listener, -1 picks a free one.
     pub port: i32,
     /// Advertised host and port of clients.
     pub advertise: String,
-    /// Whether it does without TLS.
+    /// Whether the listener runs without TLS.
     pub no_tls: bool,
     /// TLS.
     pub tls: Option<Tls>,
-    /// Whether pages of other hosts are refused.
+    /// Whether the `Origin` header must match the request's host.
     pub same_origin: bool,
-    /// Hosts whose pages may connect; none listed allows all.
+    /// Allowed origins; empty allows all.
     pub allowed_origins: Vec<String>,
-    /// Whether messages are compressed for clients that can take that.
+    /// Whether messages are compressed for clients that support it.
     pub compression: bool,
-    /// How long a client may take from its connection to the end of its request, nanoseconds; 0 is the default.
+    /// Timeout from accepting a connection to the end of its upgrade request, in nanoseconds; 0 is the default.
     pub handshake_timeout_ns: u64,
-    /// Headers of the answer to that request.
+    /// Extra headers for the upgrade response.
     pub headers: Vec<(String, String)>,
     /// The single user.
     pub user: Option<String>,
@@ -47,9 +47,9 @@ pub struct WebSocket {
     pub token: Option<Secret>,
     /// How long a client may take to authenticate, nanoseconds; 0 is that of other clients.
     pub auth_timeout_ns: u64,
-    /// User of connections without credentials.
+    /// The user that connections without credentials log in as.
     pub no_auth_user: Option<String>,
-    /// Cookie that holds a user's token of operator mode.
+    /// Cookie that holds a user JWT.
     pub jwt_cookie: Option<String>,
     /// Cookie that holds a user's name.
     pub user_cookie: Option<String>,
@@ -57,7 +57,7 @@ pub struct WebSocket {
     pub password_cookie: Option<String>,
     /// Cookie that holds a token.
     pub token_cookie: Option<String>,
-    /// Between pings, nanoseconds; 0 is that of other clients.
+    /// Ping interval, in nanoseconds; 0 uses that of other clients.
     pub ping_interval_ns: u64,
 }
 
@@ -89,7 +89,7 @@ impl Default for WebSocket {
 }
 
 impl WebSocket {
-    /// How long a client may take from its connection to the end of its request, nanoseconds.
+    /// Timeout from accepting a connection to the end of its upgrade request, in nanoseconds.
     #[must_use]
     pub const fn handshake_timeout_ns(&self) -> u64 {
         if self.handshake_timeout_ns == 0 {
@@ -99,16 +99,16 @@ impl WebSocket {
         }
     }
 
-    /// Whether its clients log in by rules of their own.
+    /// Whether WebSocket clients have their own user, token or `no_auth_user`.
     #[must_use]
     pub const fn has_own_logins(&self) -> bool {
         self.user.is_some() || self.token.is_some() || self.no_auth_user.is_some()
     }
 
-    /// Whether a page from `origin` may connect to this server, which it calls `host`.
+    /// Checks that a page from `origin` may connect. `host` is the request's `Host` header.
     ///
     /// # Errors
-    /// Why not, in nats-server's words.
+    /// The reason, with nats-server's text.
     pub fn check_origin(&self, origin: &str, host: &str) -> Result<(), String> {
         if origin.is_empty() || (!self.same_origin && self.allowed_origins.is_empty()) {
             return Ok(());
@@ -127,7 +127,7 @@ impl WebSocket {
         Err("not in the allowed list".into())
     }
 
-    /// Checks what must hold before a server starts. Without a port nothing else counts.
+    /// Validates the block before the server starts. A block without a port is ignored.
     pub(crate) fn check(&self, options: &Options, has_operators: bool) -> Result<(), StartError> {
         let fail = |text: String| Err(StartError(text));
         if self.port == 0 {
@@ -168,7 +168,7 @@ impl WebSocket {
             } else if has_prefix {
                 format!(", {OWN_PREFIX:?} prefix not allowed")
             } else if format!("{name}{value}").contains(|c: char| c.is_control()) {
-                // nats-server sends what would be another header.
+                // nats-server would send this, injecting another header.
                 " holds a control character".to_owned()
             } else {
                 continue;
@@ -188,7 +188,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// Reads the beginning of a URL. Errors are those of Go's `url.ParseRequestURI`.
+    /// Parses the scheme, host and port of a URL. The errors are those of Go's `url.ParseRequestURI`.
     fn parse(text: &str) -> Result<Self, String> {
         let fail = |why: &str| Err(format!("parse {text:?}: {why}"));
         if text.is_empty() {
@@ -223,7 +223,7 @@ impl Origin {
     }
 }
 
-/// Refuses an entry of `allowed_origins` that no page can have.
+/// Rejects an entry of `allowed_origins` that is not a valid origin.
 fn check_allowed(text: &str) -> Result<(), String> {
     let origin = Origin::parse(text).map_err(|why| format!("unable to parse allowed origin: {why}"))?;
     let why = if !matches!(origin.scheme.as_str(), "http" | "https") {

@@ -1,4 +1,4 @@
-//! Accounts on the wire: limits and use. Data only.
+//! Wire types for an account's JetStream limits and usage.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ go_struct! {
         max_memory: i64 => "max_memory", keep;
         /// Disk, bytes.
         max_storage: i64 => "max_storage", keep;
-        /// Streams.
+        /// Maximum number of streams.
         max_streams: i64 as "int" => "max_streams", keep;
-        /// Consumers of a stream.
+        /// Maximum consumers per stream.
         max_consumers: i64 as "int" => "max_consumers", keep;
-        /// Unacknowledged messages of a consumer.
+        /// Maximum unacknowledged messages per consumer.
         max_ack_pending: i64 as "int" => "max_ack_pending", keep;
-        /// Bytes of one memory stream.
+        /// Maximum bytes per memory stream.
         memory_max_stream_bytes: i64 => "memory_max_stream_bytes", keep;
-        /// Bytes of one file stream.
+        /// Maximum bytes per file stream.
         storage_max_stream_bytes: i64 => "storage_max_stream_bytes", keep;
         /// Streams must set `max_bytes`.
         max_bytes_required: bool => "max_bytes_required", keep;
@@ -44,7 +44,7 @@ impl Limits {
 }
 
 go_struct! {
-    /// Use of the API.
+    /// API usage statistics.
     pub struct ApiStats: "server.JetStreamAPIStats" {
         /// API level.
         level: i64 as "int" => "level", keep;
@@ -52,13 +52,13 @@ go_struct! {
         total: u64 => "total", keep;
         /// Requests refused.
         errors: u64 => "errors", keep;
-        /// Requests being worked on.
+        /// Requests in flight.
         inflight: u64 => "inflight", omit;
     }
 }
 
 go_struct! {
-    /// Use and limits of one tier.
+    /// Usage and limits of one tier.
     pub struct Tier: "server.JetStreamTier" {
         /// Memory in use, bytes.
         memory: u64 => "memory", keep;
@@ -78,7 +78,7 @@ go_struct! {
 }
 
 go_struct! {
-    /// Use and limits of an account.
+    /// Usage and limits of an account.
     pub struct AccountInfo: "server.JetStreamAccountStats" {
         /// Memory in use, bytes.
         memory: u64 => "memory", keep;
@@ -96,9 +96,9 @@ go_struct! {
         limits: Limits => "limits", keep;
         /// JetStream domain.
         domain: String => "domain", omit;
-        /// Use of the API.
+        /// API usage statistics.
         api: ApiStats => "api", keep;
-        /// Use and limits by tier.
+        /// Usage and limits by tier.
         tiers: BTreeMap<String, Tier> => "tiers", omit;
     }
 }

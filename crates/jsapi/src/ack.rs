@@ -1,20 +1,20 @@
-//! Acknowledging a delivery: the subject that names it, and the payload that tells its outcome.
+//! Consumer acknowledgements: the ack subject, which identifies a delivery, and the ack payloads.
 
 use crate::go_time::Nanos;
 use crate::json::{self, go_struct};
 use crate::request::Pull;
 
-/// Begins every ack subject.
+/// Prefix of every ack subject.
 pub const ACK_PREFIX: &[u8] = b"$JS.ACK.";
-/// Begins every flow control subject.
+/// Prefix of every flow control subject.
 pub const FLOW_PREFIX: &[u8] = b"$JS.FC.";
 
-/// The delivery that an ack subject names.
+/// A parsed ack subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AckSubject<'a> {
-    /// Domain of the second form; `None` if absent or `_`.
+    /// The domain, in the v2 format; `None` if absent or `_`.
     pub domain: Option<&'a [u8]>,
-    /// Account hash of the second form.
+    /// The account hash, in the v2 format.
     pub account: Option<&'a [u8]>,
     /// Stream name.
     pub stream: &'a [u8],
@@ -24,11 +24,11 @@ pub struct AckSubject<'a> {
     pub delivered: u64,
     /// Sequence in the stream.
     pub stream_seq: u64,
-    /// Sequence of the delivery.
+    /// Consumer sequence of the delivery.
     pub consumer_seq: u64,
     /// When the message was stored, nanoseconds since the epoch.
     pub timestamp_ns: i64,
-    /// Messages waiting behind it.
+    /// Messages pending for the consumer after this one.
     pub pending: u64,
 }
 
@@ -48,7 +48,7 @@ fn push_number(out: &mut Vec<u8>, n: u64) {
 }
 
 impl<'a> AckSubject<'a> {
-    /// Reads either form: 9 tokens, or 11 and more with domain and account hash.
+    /// Parses either format: v1 with 9 tokens, or v2 with 11 or more, which adds the domain and the account hash.
     #[must_use]
     pub fn parse(subject: &'a [u8]) -> Option<Self> {
         let rest = subject.strip_prefix(ACK_PREFIX)?;
@@ -78,7 +78,7 @@ impl<'a> AckSubject<'a> {
         })
     }
 
-    /// Appends the first form behind `prefix`, which is `$JS.ACK.<stream>.<consumer>`.
+    /// Appends `prefix`, which is `$JS.ACK.<stream>.<consumer>`, and the remaining tokens of the v1 format.
     pub fn encode_behind(&self, prefix: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(prefix);
         push_number(out, self.delivered);
@@ -89,33 +89,33 @@ impl<'a> AckSubject<'a> {
     }
 }
 
-/// A client's verdict on a delivery.
+/// The type of an acknowledgement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AckKind<'a> {
-    /// Done.
+    /// `+ACK`: the message was processed.
     Ack,
-    /// Not done; again now or after a delay.
+    /// `-NAK`: redeliver now, or after a delay.
     Nak(Option<Nanos>),
-    /// Still at it.
+    /// `+WPI`: still being processed.
     Progress,
-    /// Done, and the next pull.
+    /// `+NXT`: acknowledges and pulls, with the body of the pull request.
     Next(&'a [u8]),
-    /// Never again, and why.
+    /// `+TERM`: never redeliver, with the reason.
     Term(&'a [u8]),
-    /// None of these: answered, without effect.
+    /// An unknown payload. It gets a reply but has no effect.
     Unknown,
 }
 
 go_struct! {
     /// Options of a `-NAK`.
     pub struct NakOptions: "ConsumerNakOptions" {
-        /// Wait before the redelivery.
+        /// Delay before the redelivery.
         delay: Nanos => "delay", omit;
     }
 }
 
 impl<'a> AckKind<'a> {
-    /// Reads the payload of an ack.
+    /// Parses the payload of an ack.
     #[must_use]
     pub fn parse(payload: &'a [u8]) -> Self {
         match payload {
@@ -136,7 +136,7 @@ impl<'a> AckKind<'a> {
     }
 }
 
-/// A delay as a Go duration or as `{"delay": ns}`; anything else is no delay.
+/// Parses a delay given as a Go duration or as `{"delay": ns}`. Anything else means no delay.
 fn nak_delay(text: &[u8]) -> Option<Nanos> {
     if text.is_empty() {
         return None;
@@ -150,10 +150,10 @@ fn nak_delay(text: &[u8]) -> Option<Nanos> {
         .filter(|d| d.0 > 0)
 }
 
-/// Reads the body of a pull: empty, a number, or JSON. What is neither counts as one message.
+/// Parses a pull request: empty, a batch size, or JSON. Anything else requests one message.
 ///
 /// # Errors
-/// The JSON error, for bodies that begin as JSON.
+/// If the body starts with `{` but is not a valid request.
 pub fn parse_pull(body: &[u8]) -> Result<Pull, json::JsonError> {
     let body = body.trim_ascii();
     let one = Pull {

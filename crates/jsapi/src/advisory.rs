@@ -1,16 +1,16 @@
-//! Advisories and metrics: events about streams, consumers and the API. Data and subjects only.
+//! Subjects and wire types of advisories and metrics: events about streams, consumers and the API.
 
 use crate::go_time::GoTime;
 use crate::json::go_struct;
 use crate::json::write::ObjectWriter;
 
-/// Begins all advisory subjects.
+/// Prefix of every advisory subject.
 pub const ADVISORY_PREFIX: &str = "$JS.EVENT.ADVISORY.";
-/// Begins all metric subjects.
+/// Prefix of every metric subject.
 pub const METRIC_PREFIX: &str = "$JS.EVENT.METRIC.";
 
 go_struct! {
-    /// The client that did something.
+    /// The client that caused an event.
     pub struct ClientInfo: "server.ClientInfo" {
         /// When it connected.
         start: Option<GoTime> => "start", omit;
@@ -18,7 +18,7 @@ go_struct! {
         host: String => "host", omit;
         /// Connection id.
         id: u64 => "id", omit;
-        /// Address of the client.
+        /// The client's account.
         acc: String => "acc", keep;
         /// Service account.
         svc: String => "svc", omit;
@@ -30,13 +30,13 @@ go_struct! {
         lang: String => "lang", omit;
         /// Client version.
         ver: String => "ver", omit;
-        /// Round trip.
+        /// Round-trip time, in nanoseconds.
         rtt: i64 as "time.Duration" => "rtt", omit;
         /// Server.
         server: String => "server", omit;
         /// Cluster.
         cluster: String => "cluster", omit;
-        /// When it went.
+        /// When it disconnected.
         stop: Option<GoTime> => "stop", omit;
         /// Name of the account.
         name_tag: String => "name_tag", omit;

@@ -1,4 +1,4 @@
-//! Where a stream or consumer runs. Data only.
+//! Wire types that describe the raft group of a stream or consumer.
 
 use crate::consumer::ConsumerInfo;
 use crate::go_time::{GoTime, Nanos};
@@ -13,11 +13,11 @@ go_struct! {
         name: String => "name", keep;
         /// Whether it has caught up.
         current: bool => "current", keep;
-        /// Whether it is away.
+        /// Whether the replica is offline.
         offline: bool => "offline", omit;
-        /// Since it was last heard.
+        /// Time since the replica was last seen.
         active: Nanos => "active", keep;
-        /// Entries behind.
+        /// Log entries by which it lags the leader.
         lag: u64 => "lag", omit;
         /// Peer id.
         peer: String => "peer", keep;
@@ -31,55 +31,55 @@ go_struct! {
         name: String => "name", omit;
         /// Raft group.
         raft_group: String => "raft_group", omit;
-        /// Leading server.
+        /// Name of the leader.
         leader: String => "leader", omit;
-        /// The others.
+        /// The other replicas.
         replicas: Vec<PeerInfo> => "replicas", omit;
     }
 }
 
 go_struct! {
-    /// A group and its members with everything that servers of a cluster tell of it; [`ClusterInfo`] is the part that clients
-    /// look at.
+    /// The full description of a raft group, as clustered servers report it. [`ClusterInfo`] is the subset that clients
+    /// use.
     #[non_exhaustive]
     pub struct GroupInfo: "server.ClusterInfo" {
         /// Cluster name.
         name: String => "name", omit;
         /// Raft group.
         raft_group: String => "raft_group", omit;
-        /// Leading server.
+        /// Name of the leader.
         leader: String => "leader", omit;
-        /// Since when it leads.
+        /// When the leader was elected.
         leader_since: Option<GoTime> => "leader_since", omit;
-        /// Whether the members' messages to each other go through the system account.
+        /// Whether replication traffic uses the system account.
         system_account: bool => "system_account", omit;
-        /// The account it goes through.
+        /// The account that replication traffic uses.
         traffic_account: String => "traffic_account", omit;
-        /// The others.
+        /// The other replicas.
         replicas: Vec<PeerInfo> => "replicas", omit;
-        /// The change of its servers that is under way.
+        /// The membership change in progress.
         desired: Option<Desired> => "desired", omit;
     }
 }
 
 go_struct! {
-    /// A move or a change of replicas that is under way.
+    /// A move or replica count change in progress.
     pub struct Desired: "server.DesiredClusterInfo" {
         /// When it began.
         created: GoTime => "created", keep;
-        /// Name of the cluster it leads to.
+        /// Name of the target cluster.
         name: String => "name", omit;
-        /// The servers it leads to.
+        /// The target servers.
         replicas: Vec<DesiredPeer> => "replicas", omit;
-        /// The settings that cancelling it returns to.
+        /// The settings that cancelling restores.
         origin: DesiredOrigin => "origin", keep;
-        /// Its present step.
+        /// The current step.
         status: DesiredStatus => "status", keep;
     }
 }
 
 go_struct! {
-    /// A server that a group is to have.
+    /// A target server of a membership change.
     pub struct DesiredPeer: "server.DesiredPeerInfo" {
         /// Server name.
         name: String => "name", keep;
@@ -101,16 +101,16 @@ go_struct! {
 go_struct! {
     /// A step of a move.
     pub struct DesiredStatus: "server.DesiredClusterInfoStatus" {
-        /// The step in words.
+        /// A description of the step.
         description: String => "description", keep;
         /// Its kind: `quorum`, `catchup` or `membership`.
         kind: String => "type", keep;
     }
 }
 
-/// Infos with a field for their cluster.
+/// An info type with a `cluster` field.
 pub trait Grouped: GoJson + GoFields {
-    /// The field.
+    /// The `cluster` field.
     fn cluster(&mut self) -> &mut Option<ClusterInfo>;
 }
 
@@ -126,7 +126,7 @@ impl Grouped for ConsumerInfo {
     }
 }
 
-/// An info with all that is known of its group. For answers only.
+/// An info whose `cluster` is encoded as a full [`GroupInfo`]. Only for responses.
 #[derive(Debug, Clone, PartialEq)]
 pub struct InGroup<T> {
     info: T,

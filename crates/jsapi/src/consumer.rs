@@ -1,4 +1,4 @@
-//! Consumers on the wire: configuration, state, information. Data only.
+//! Wire types for consumers: configuration, state and info.
 
 use std::collections::BTreeMap;
 
@@ -28,11 +28,11 @@ go_enum! {
 go_enum! {
     /// How messages are acknowledged.
     pub enum AckPolicy: "server.AckPolicy", refuse cannot, {
-        /// Not at all.
+        /// No acknowledgements.
         None => "none",
-        /// One acknowledges all before it.
+        /// An acknowledgement covers all earlier messages too.
         All => "all",
-        /// Each.
+        /// Each message is acknowledged individually.
         Explicit => "explicit",
         /// By flow control.
         FlowControl => "flow_control",
@@ -44,27 +44,27 @@ go_enum! {
     pub enum ReplayPolicy: "server.ReplayPolicy", refuse cannot, {
         /// As fast as possible.
         Instant => "instant",
-        /// As they came.
+        /// At the rate at which they were published.
         Original => "original",
     }
 }
 
 go_enum! {
-    /// Which of several clients of a group is served.
+    /// Which client of a priority group gets the messages.
     pub enum PriorityPolicy: "server.PriorityPolicy", refuse |json| format!("unknown priority policy: {}", json.written()), {
-        /// Any.
+        /// Any client.
         None => "none",
         /// Clients whose thresholds are exceeded.
         Overflow => "overflow",
-        /// The one that is pinned.
+        /// The pinned client.
         PinnedClient => "pinned_client",
-        /// Clients of the lowest number.
+        /// The clients with the lowest priority number.
         Prioritized => "prioritized",
     }
 }
 
 go_enum! {
-    /// Permitted effect of a create request.
+    /// What a create request may do.
     pub enum ConsumerAction: "server.ConsumerAction", refuse |json| format!("unknown consumer action: {}", json.written()), {
         /// Create or update.
         CreateOrUpdate => "",
@@ -84,43 +84,43 @@ go_struct! {
         name: String => "name", omit;
         /// Free text.
         description: String => "description", omit;
-        /// Where it starts.
+        /// Where delivery starts.
         deliver_policy: DeliverPolicy => "deliver_policy", keep;
-        /// First sequence.
+        /// Start sequence.
         opt_start_seq: u64 => "opt_start_seq", omit;
-        /// First time.
+        /// Start time.
         opt_start_time: Option<GoTime> => "opt_start_time", omit;
         /// How messages are acknowledged.
         ack_policy: AckPolicy => "ack_policy", keep;
         /// How long an acknowledgement may take.
         ack_wait: Nanos => "ack_wait", omit;
-        /// Most deliveries of a message; -1 is unlimited.
+        /// Maximum deliveries per message; -1 is unlimited.
         max_deliver: i64 as "int" => "max_deliver", omit;
-        /// Waits before redeliveries.
+        /// Delays before successive redeliveries.
         backoff: Vec<Nanos> => "backoff", omit;
         /// Only this subject.
         filter_subject: String => "filter_subject", omit;
         /// Only these subjects.
         filter_subjects: Vec<String> => "filter_subjects", omit;
-        /// How fast.
+        /// The replay speed.
         replay_policy: ReplayPolicy => "replay_policy", keep;
-        /// Bits a second.
+        /// Rate limit, in bits per second.
         rate_limit_bps: u64 => "rate_limit_bps", omit;
         /// Share of acknowledgements sampled.
         sample_freq: String => "sample_freq", omit;
-        /// Most waiting pull requests.
+        /// Maximum waiting pull requests.
         max_waiting: i64 as "int" => "max_waiting", omit;
-        /// Most unacknowledged messages.
+        /// Maximum unacknowledged messages.
         max_ack_pending: i64 as "int" => "max_ack_pending", omit;
         /// Flow control.
         flow_control: bool => "flow_control", omit;
         /// No payloads.
         headers_only: bool => "headers_only", omit;
-        /// Largest pull batch.
+        /// Maximum batch size of a pull request.
         max_batch: i64 as "int" => "max_batch", omit;
-        /// Longest pull.
+        /// Maximum expiry of a pull request.
         max_expires: Nanos => "max_expires", omit;
-        /// Most bytes of a pull.
+        /// Maximum bytes of a pull request.
         max_bytes: i64 as "int" => "max_bytes", omit;
         /// Where a push consumer delivers.
         deliver_subject: String => "deliver_subject", omit;
@@ -128,9 +128,9 @@ go_struct! {
         deliver_group: String => "deliver_group", omit;
         /// Heartbeat of a push consumer.
         idle_heartbeat: Nanos => "idle_heartbeat", omit;
-        /// Longest inactivity.
+        /// Inactivity after which the consumer is deleted.
         inactive_threshold: Nanos => "inactive_threshold", omit;
-        /// Copies.
+        /// Number of replicas.
         num_replicas: i64 as "int" => "num_replicas", keep;
         /// Keep the state in memory.
         mem_storage: bool => "mem_storage", omit;
@@ -138,13 +138,13 @@ go_struct! {
         direct: bool => "direct", omit;
         /// Internal consumer of a mirror or source.
         sourcing: bool => "sourcing", omit;
-        /// Free key-value pairs.
+        /// User-defined key-value pairs.
         metadata: BTreeMap<String, String> => "metadata", omit;
-        /// No deliveries until then.
+        /// Deliveries are paused until this time.
         pause_until: Option<GoTime> => "pause_until", omit;
         /// Priority groups.
         priority_groups: Vec<String> => "priority_groups", omit;
-        /// Choice of the client that is served.
+        /// Which client of a priority group gets the messages.
         priority_policy: PriorityPolicy => "priority_policy", omit;
         /// How long a pin lasts.
         priority_timeout: Nanos => "priority_timeout", omit;
@@ -152,13 +152,13 @@ go_struct! {
 }
 
 go_struct! {
-    /// A pair of sequences.
+    /// A consumer sequence and the corresponding stream sequence.
     pub struct SequenceInfo: "server.SequenceInfo" {
         /// Sequence of the consumer.
         consumer_seq: u64 => "consumer_seq", keep;
         /// Sequence of the stream.
         stream_seq: u64 => "stream_seq", keep;
-        /// When it last moved.
+        /// When the sequences last advanced.
         last_active: Option<GoTime> => "last_active", omit;
     }
 }
@@ -170,25 +170,25 @@ go_struct! {
         group: String => "group", keep;
         /// Pin id.
         pinned_client_id: String => "pinned_client_id", omit;
-        /// Since when.
+        /// When the client was pinned.
         pinned_ts: GoTime => "pinned_ts", keep;
     }
 }
 
 go_struct! {
-    /// All about a consumer.
+    /// The configuration and state of a consumer.
     pub struct ConsumerInfo: "server.ConsumerInfo" {
         /// Its stream.
         stream_name: String => "stream_name", keep;
         /// Its name.
         name: String => "name", keep;
-        /// When it was made.
+        /// When it was created.
         created: GoTime => "created", keep;
         /// Configuration.
         config: ConsumerConfig => "config", keep;
         /// The last delivery.
         delivered: SequenceInfo => "delivered", keep;
-        /// Up to where all is acknowledged.
+        /// The position up to which all messages are acknowledged.
         ack_floor: SequenceInfo => "ack_floor", keep;
         /// Delivered and not acknowledged.
         num_ack_pending: i64 as "int" => "num_ack_pending", keep;
@@ -198,15 +198,15 @@ go_struct! {
         num_waiting: i64 as "int" => "num_waiting", keep;
         /// Not delivered yet.
         num_pending: u64 => "num_pending", keep;
-        /// Where it runs.
+        /// Its cluster and replicas.
         cluster: Option<ClusterInfo> => "cluster", omit;
-        /// Whether somebody listens on the deliver subject.
+        /// Whether there is interest in the deliver subject.
         push_bound: bool => "push_bound", omit;
         /// Whether it is paused.
         paused: bool => "paused", omit;
-        /// For how long still.
+        /// Time until the pause ends.
         pause_remaining: Nanos => "pause_remaining", omit;
-        /// Time of the answer.
+        /// Time of the response.
         ts: GoTime => "ts", keep;
         /// Priority groups.
         priority_groups: Vec<PriorityGroupState> => "priority_groups", omit;
@@ -220,9 +220,9 @@ go_struct! {
         stream_name: String => "stream_name", keep;
         /// The configuration.
         config: ConsumerConfig => "config", keep;
-        /// Permitted effect.
+        /// Whether to create, update, or either.
         action: ConsumerAction => "action", omit;
-        /// Refuse instead of correcting.
+        /// Reject settings instead of adjusting them.
         pedantic: bool => "pedantic", omit;
     }
 }

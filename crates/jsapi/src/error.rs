@@ -5,12 +5,12 @@ use std::fmt;
 
 use crate::json::write::ObjectWriter;
 
-/// A JetStream error: an HTTP-like code, the code that tells errors apart, and the text.
+/// A JetStream API error: an HTTP-like status, a specific error code, and a description.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
     /// HTTP-like status.
     pub code: u16,
-    /// Which error it is.
+    /// The JetStream error code.
     pub err_code: u16,
     /// nats-server's text.
     pub description: Cow<'static, str>,

@@ -1,4 +1,4 @@
-//! Times and durations as Go prints and reads them. Reads no clock.
+//! Times and durations, formatted and parsed as in Go.
 
 use crate::json::quoted_time;
 use crate::json::write::text;
@@ -21,10 +21,10 @@ impl GoTime {
         self.0 == i64::MIN
     }
 
-    /// Reads an RFC 3339 text.
+    /// Parses an RFC 3339 timestamp.
     ///
     /// # Errors
-    /// The text of Go's `time.Parse`.
+    /// The error text of Go's `time.Parse`.
     pub fn parse(value: &str) -> Result<Self, String> {
         Parser { value, rest: value }.parse()
     }
@@ -253,10 +253,10 @@ impl Nanos {
         u64::try_from(self.0).unwrap_or(0)
     }
 
-    /// Reads Go's notation: `1h30m`, `1.5s`, `-2ms`.
+    /// Parses Go's notation: `1h30m`, `1.5s`, `-2ms`.
     ///
     /// # Errors
-    /// The text of Go's `time.ParseDuration`.
+    /// The error text of Go's `time.ParseDuration`.
     pub fn parse(value: &str) -> Result<Self, String> {
         parse_duration(value).map(Self)
     }

@@ -1,4 +1,4 @@
-//! Names of the headers JetStream reads and writes. Looked up byte by byte.
+//! Names of the headers that JetStream reads and writes. Lookups are case-sensitive.
 
 /// Message id for deduplication.
 pub const MSG_ID: &str = "Nats-Msg-Id";
@@ -8,11 +8,11 @@ pub const EXPECTED_STREAM: &str = "Nats-Expected-Stream";
 pub const EXPECTED_LAST_SEQ: &str = "Nats-Expected-Last-Sequence";
 /// Last sequence the subject must have.
 pub const EXPECTED_LAST_SUBJECT_SEQ: &str = "Nats-Expected-Last-Subject-Sequence";
-/// Another subject for that check.
+/// The subject to use for [`EXPECTED_LAST_SUBJECT_SEQ`] instead of the message's own.
 pub const EXPECTED_LAST_SUBJECT_SEQ_SUBJECT: &str = "Nats-Expected-Last-Subject-Sequence-Subject";
 /// Message id the last message must have.
 pub const EXPECTED_LAST_MSG_ID: &str = "Nats-Expected-Last-Msg-Id";
-/// Begins all expectations.
+/// Prefix of all expectation headers.
 pub const EXPECTED_PREFIX: &str = "Nats-Expected-";
 /// Rollup: removes earlier messages of the subject (`sub`) or all (`all`).
 pub const ROLLUP: &str = "Nats-Rollup";
@@ -20,25 +20,25 @@ pub const ROLLUP: &str = "Nats-Rollup";
 pub const TTL: &str = "Nats-TTL";
 /// Counter increment.
 pub const INCREMENT: &str = "Nats-Incr";
-/// Sums by source of a counter.
+/// A counter's totals per source.
 pub const COUNTER_SOURCES: &str = "Nats-Counter-Sources";
 /// Id of an atomic batch.
 pub const BATCH_ID: &str = "Nats-Batch-Id";
-/// Place in an atomic batch.
+/// Position in an atomic batch.
 pub const BATCH_SEQ: &str = "Nats-Batch-Sequence";
-/// Ends an atomic batch.
+/// Commits an atomic batch.
 pub const BATCH_COMMIT: &str = "Nats-Batch-Commit";
-/// Begins all batch headers.
+/// Prefix of all batch headers.
 pub const BATCH_PREFIX: &str = "Nats-Batch-";
-/// When to publish.
+/// The schedule: when to publish.
 pub const SCHEDULE: &str = "Nats-Schedule";
-/// Where to publish.
+/// The subject that a schedule publishes to.
 pub const SCHEDULE_TARGET: &str = "Nats-Schedule-Target";
-/// Message to publish.
+/// The subject of the message that a schedule publishes.
 pub const SCHEDULE_SOURCE: &str = "Nats-Schedule-Source";
-/// Time to live of a published message.
+/// Time to live of a scheduled message.
 pub const SCHEDULE_TTL: &str = "Nats-Schedule-TTL";
-/// Rollup of a published message.
+/// Rollup of a scheduled message.
 pub const SCHEDULE_ROLLUP: &str = "Nats-Schedule-Rollup";
 /// Time zone of a cron schedule.
 pub const SCHEDULE_TIME_ZONE: &str = "Nats-Schedule-Time-Zone";
@@ -50,7 +50,7 @@ pub const SCHEDULE_NEXT: &str = "Nats-Schedule-Next";
 pub const STREAM_SOURCE: &str = "Nats-Stream-Source";
 /// API level a request needs.
 pub const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
-/// Why a marker was left.
+/// Why a delete marker was written.
 pub const MARKER_REASON: &str = "Nats-Marker-Reason";
 /// Operation of a key-value store.
 pub const KV_OPERATION: &str = "KV-Operation";
@@ -62,26 +62,26 @@ pub const SUBJECT: &str = "Nats-Subject";
 pub const SEQUENCE: &str = "Nats-Sequence";
 /// On messages read back: when it was stored.
 pub const TIME_STAMP: &str = "Nats-Time-Stamp";
-/// On messages read back: the sequence before.
+/// On messages read back: the previous sequence.
 pub const LAST_SEQUENCE: &str = "Nats-Last-Sequence";
-/// On batches read back: how many follow.
+/// On batches read back: the number of messages remaining.
 pub const NUM_PENDING: &str = "Nats-Num-Pending";
-/// On batches read back: the sequence they are as of.
+/// On batches read back: the stream sequence that the batch was read at.
 pub const UP_TO_SEQUENCE: &str = "Nats-UpTo-Sequence";
 /// Size of a payload that was left out.
 pub const MSG_SIZE: &str = "Nats-Msg-Size";
-/// On statuses: messages still wanted.
+/// On status messages: the messages left in the pull request.
 pub const PENDING_MESSAGES: &str = "Nats-Pending-Messages";
-/// On statuses: bytes still wanted.
+/// On status messages: the bytes left in the pull request.
 pub const PENDING_BYTES: &str = "Nats-Pending-Bytes";
-/// On requests of mirrors and sources, and on their answers: the identity of the stream that is meant. It changes when a stream
-/// is deleted and created again under its name.
+/// On requests from mirrors and sources, and on their responses: the identity of the origin stream. It changes when a
+/// stream is deleted and recreated under the same name.
 pub const STREAM_IDENTITY: &str = "Nats-Stream-Identity";
 /// On heartbeats: last consumer sequence.
 pub const LAST_CONSUMER: &str = "Nats-Last-Consumer";
 /// On heartbeats: last stream sequence.
 pub const LAST_STREAM: &str = "Nats-Last-Stream";
-/// On heartbeats: the flow control request that stalls.
+/// On heartbeats: the unanswered flow control request that stalls the consumer.
 pub const CONSUMER_STALLED: &str = "Nats-Consumer-Stalled";
 /// On deliveries to a pinned client.
 pub const PIN_ID: &str = "Nats-Pin-Id";

@@ -1,6 +1,7 @@
 //! JetStream on the wire: configurations, requests, responses, acknowledgements, error codes and API subjects.
 //!
-//! Exact in the field order, omissions, escapes and refusals of nats-server 2.15.1. Data only: no rules, no clock, no IO.
+//! Matches the field order, omissions, escapes and error texts of nats-server 2.15.1. Data types only: no validation,
+//! clock or I/O.
 //!
 //! ```
 //! use natterjack_jsapi::{json, stream::StreamRequest};

@@ -1,10 +1,11 @@
-//! The acknowledgement of a publish, byte for byte as nats-server writes it. Written by hand: this is a hot path.
+//! The publish acknowledgement, byte for byte as nats-server writes it. Encoded without the macros, because it is on
+//! the hot path.
 
 use crate::error::ApiError;
 use crate::json::go_struct;
 use crate::json::write::text;
 
-/// Answer to a publisher.
+/// The acknowledgement sent to a publisher.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PubAck<'a> {
     /// Stream name.
@@ -53,7 +54,7 @@ impl PubAck<'_> {
     }
 }
 
-/// Appends a refused publish.
+/// Appends the error response to a publish.
 pub fn refused(out: &mut Vec<u8>, stream: &str, error: &ApiError) {
     out.extend_from_slice(b"{\"error\":");
     error.encode(out);

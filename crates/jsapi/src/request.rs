@@ -1,4 +1,4 @@
-//! Bodies of API requests other than configurations. Data only.
+//! Bodies of API requests, other than configurations.
 
 use crate::consumer::ConsumerConfig;
 use crate::go_time::{GoTime, Nanos};
@@ -10,7 +10,7 @@ go_struct! {
     pub struct StreamList: "server.JSApiStreamNamesRequest" {
         /// Entries to skip.
         offset: i64 as "int" => "offset", keep;
-        /// Only streams that keep this subject.
+        /// Only streams that capture this subject.
         subject: String => "subject", omit;
     }
 }
@@ -34,7 +34,7 @@ go_struct! {
         seq: u64 => "seq", omit;
         /// Only these subjects.
         filter: String => "filter", omit;
-        /// Leave so many.
+        /// The number of newest messages to keep.
         keep: u64 => "keep", omit;
     }
 }
@@ -42,19 +42,19 @@ go_struct! {
 go_struct! {
     /// STREAM.MSG.GET and DIRECT.GET.
     pub struct MsgGet: "server.JSApiMsgGetRequest" {
-        /// This sequence, or the first at or behind it.
+        /// This sequence, or the first at or after it.
         seq: u64 => "seq", omit;
-        /// The last of this subject.
+        /// The last message on this subject.
         last_by_subj: String => "last_by_subj", omit;
-        /// The next of these subjects.
+        /// The next message that matches this filter.
         next_by_subj: String => "next_by_subj", omit;
-        /// So many.
+        /// Maximum number of messages.
         batch: i64 as "int" => "batch", omit;
-        /// At most so many bytes.
+        /// Maximum number of bytes.
         max_bytes: i64 as "int" => "max_bytes", omit;
         /// The first at or after this time.
         start_time: Option<GoTime> => "start_time", omit;
-        /// The last of each of these subjects.
+        /// The last message on each of these subjects.
         multi_last: Vec<String> => "multi_last", omit;
         /// As of this sequence.
         up_to_seq: u64 => "up_to_seq", omit;
@@ -70,7 +70,7 @@ go_struct! {
     pub struct MsgDelete: "server.JSApiMsgDeleteRequest" {
         /// The sequence.
         seq: u64 => "seq", keep;
-        /// Leave the bytes on disk.
+        /// Do not overwrite the message's bytes on disk.
         no_erase: bool => "no_erase", omit;
     }
 }
@@ -86,7 +86,7 @@ go_struct! {
 go_struct! {
     /// CONSUMER.PAUSE.
     pub struct Pause: "server.JSApiConsumerPauseRequest" {
-        /// Until then.
+        /// When the pause ends.
         pause_until: Option<GoTime> => "pause_until", omit;
     }
 }
@@ -102,7 +102,7 @@ go_struct! {
 go_struct! {
     /// CONSUMER.RESET.
     pub struct Reset: "server.JSApiConsumerResetRequest" {
-        /// Next sequence to deliver; 0 is behind the ack floor.
+        /// The next sequence to deliver; 0 means the one after the ack floor.
         seq: u64 => "seq", omit;
     }
 }
@@ -110,13 +110,13 @@ go_struct! {
 go_struct! {
     /// STREAM.SNAPSHOT.
     pub struct Snapshot: "server.JSApiStreamSnapshotRequest" {
-        /// Where the chunks go.
+        /// The subject that chunks are sent to.
         deliver_subject: String => "deliver_subject", keep;
         /// Leave consumers out.
         no_consumers: bool => "no_consumers", omit;
-        /// Bytes of a chunk.
+        /// Chunk size, in bytes.
         chunk_size: i64 as "int" => "chunk_size", omit;
-        /// Bytes in flight.
+        /// Maximum bytes in flight.
         window_size: i64 as "int" => "window_size", omit;
         /// Check messages first.
         jsck: bool => "jsck", omit;
@@ -144,7 +144,7 @@ go_struct! {
 }
 
 go_struct! {
-    /// Takes a stream or consumer off one of its servers.
+    /// Removes a peer from a stream or consumer.
     pub struct RemovePeer: "server.JSApiStreamRemovePeerRequest" {
         /// Server name or peer id.
         peer: String => "peer", keep;
@@ -154,13 +154,13 @@ go_struct! {
 go_struct! {
     /// META.RESCUE.
     pub struct Rescue: "server.JSApiMetaRescueRequest" {
-        /// Servers that are to suffice for a decision.
+        /// The reduced quorum size.
         quorum_needed: i64 as "int" => "quorum_needed", keep;
     }
 }
 
 go_struct! {
-    /// Takes a stream off a server.
+    /// Moves a stream off a server.
     pub struct Move: "server.JSApiMetaServerStreamMoveRequest" {
         /// The server's name.
         server: String => "server", omit;
@@ -168,7 +168,7 @@ go_struct! {
         cluster: String => "cluster", omit;
         /// Its domain.
         domain: String => "domain", omit;
-        /// Tags that the other one must have.
+        /// Tags that the target server must have.
         tags: Vec<String> => "tags", omit;
     }
 }
@@ -182,13 +182,13 @@ go_struct! {
 }
 
 go_struct! {
-    /// A pull: body of MSG.NEXT and of `+NXT`.
+    /// A pull request: the body of MSG.NEXT and of `+NXT`.
     pub struct Pull: "server.JSApiConsumerGetNextRequest" {
         /// How long to wait.
         expires: Nanos => "expires", omit;
-        /// Most messages.
+        /// Maximum number of messages.
         batch: i64 as "int" => "batch", omit;
-        /// Most bytes.
+        /// Maximum number of bytes.
         max_bytes: i64 as "int" => "max_bytes", omit;
         /// Do not wait.
         no_wait: bool => "no_wait", omit;
@@ -196,15 +196,15 @@ go_struct! {
         idle_heartbeat: Nanos => "idle_heartbeat", omit;
         /// Priority group.
         group: String => "group", omit;
-        /// Overflow: at least so many pending.
+        /// For the overflow policy: the minimum number of pending messages.
         min_pending: i64 => "min_pending", omit;
-        /// Overflow: at least so many unacknowledged.
+        /// For the overflow policy: the minimum number of unacknowledged messages.
         min_ack_pending: i64 => "min_ack_pending", omit;
         /// Pin id.
         id: String => "id", omit;
         /// Priority, 0 first.
         priority: i64 as "int" => "priority", omit;
-        /// Accepted and not acted upon, as in nats-server.
+        /// Accepted but ignored, as in nats-server.
         failover: bool => "failover", omit;
     }
 }
@@ -214,9 +214,9 @@ go_struct! {
     pub struct Template: "server.StreamTemplateConfig" {
         /// Its name.
         name: String => "name", keep;
-        /// Configuration of the streams it makes.
+        /// Configuration of the streams that it creates.
         config: Option<StreamConfig> => "config", keep;
-        /// Most streams.
+        /// Maximum number of streams.
         max_streams: u64 as "uint32" => "max_streams", keep;
     }
 }
@@ -224,7 +224,7 @@ go_struct! {
 go_struct! {
     /// A consumer inside a snapshot.
     pub struct StoredConsumer: "server.FileConsumerInfo" {
-        /// When it was made.
+        /// When it was created.
         created: GoTime => "Created", keep;
         /// Its name.
         name: String => "Name", keep;

@@ -1,4 +1,4 @@
-//! Bodies of API responses: `type` first, then the error or the answer. Each function appends one object.
+//! Encodes API responses: `type` first, then the error or the result. Each function appends one object.
 
 use crate::error::ApiError;
 use crate::go_time::{GoTime, Nanos};
@@ -19,14 +19,14 @@ fn put_error(object: &mut ObjectWriter<'_>, error: &ApiError) {
     object.raw("error", &json);
 }
 
-/// A refusal; `kind` is e.g. `stream_create_response`.
+/// An error response; `kind` is e.g. `stream_create_response`.
 pub fn error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
     let mut object = open(out, kind);
     put_error(&mut object, error);
     object.end();
 }
 
-/// A refusal of a paged request: with its counters, and with its list where nats-server has one.
+/// An error response to a paged request, with the paging fields, and an empty list where nats-server has one.
 pub fn paged_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
     let mut object = open(out, kind);
     put_error(&mut object, error);
@@ -40,7 +40,7 @@ pub fn paged_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
     object.end();
 }
 
-/// A refusal of CONSUMER.PAUSE.
+/// An error response to CONSUMER.PAUSE.
 pub fn pause_error(out: &mut Vec<u8>, refusal: &ApiError) {
     let mut object = open(out, "consumer_pause_response");
     put_error(&mut object, refusal);
@@ -49,14 +49,14 @@ pub fn pause_error(out: &mut Vec<u8>, refusal: &ApiError) {
     object.end();
 }
 
-/// An answer that is one record.
+/// A response that consists of one record.
 pub fn record<T: GoFields>(out: &mut Vec<u8>, kind: &str, value: &T) {
     let mut object = open(out, kind);
     object.embed(value);
     object.end();
 }
 
-/// The answer to STREAM.CREATE.
+/// The response to STREAM.CREATE.
 pub fn created<T: GoFields>(out: &mut Vec<u8>, info: &T) {
     let mut object = open(out, "stream_create_response");
     object.embed(info);
@@ -64,7 +64,7 @@ pub fn created<T: GoFields>(out: &mut Vec<u8>, info: &T) {
     object.end();
 }
 
-/// An answer to a job that goes on by itself.
+/// The response to a request that starts a background job.
 pub fn initiated(out: &mut Vec<u8>, kind: &str) {
     let mut object = open(out, kind);
     object.field("initiated", &true);
@@ -78,12 +78,12 @@ pub fn success(out: &mut Vec<u8>, kind: &str) {
     object.end();
 }
 
-/// An answer without any field but its type.
+/// A response with only the `type` field.
 pub fn bare(out: &mut Vec<u8>, kind: &str) {
     open(out, kind).end();
 }
 
-/// The answer to STREAM.TEMPLATE.CREATE and INFO: a template and the streams it made.
+/// The response to STREAM.TEMPLATE.CREATE and INFO: a template and the streams that it created.
 pub fn template<T: GoJson>(out: &mut Vec<u8>, kind: &str, config: &T, streams: &[String]) {
     let mut object = open(out, kind);
     object.field("config", config);
@@ -91,7 +91,7 @@ pub fn template<T: GoJson>(out: &mut Vec<u8>, kind: &str, config: &T, streams: &
     object.end();
 }
 
-/// The answer to STREAM.PURGE.
+/// The response to STREAM.PURGE.
 pub fn purged(out: &mut Vec<u8>, count: u64) {
     let mut object = open(out, "stream_purge_response");
     object.field("success", &true);
@@ -99,7 +99,7 @@ pub fn purged(out: &mut Vec<u8>, count: u64) {
     object.end();
 }
 
-/// A refused STREAM.PURGE.
+/// An error response to STREAM.PURGE.
 pub fn purge_error(out: &mut Vec<u8>, refusal: &ApiError) {
     let mut object = open(out, "stream_purge_response");
     put_error(&mut object, refusal);
@@ -107,14 +107,14 @@ pub fn purge_error(out: &mut Vec<u8>, refusal: &ApiError) {
     object.end();
 }
 
-/// Counters of a paged answer.
+/// The paging fields of a response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Page {
-    /// Entries in all.
+    /// Total number of entries.
     pub total: u64,
     /// Entries skipped.
     pub offset: u64,
-    /// Entries of a page.
+    /// Maximum entries per page.
     pub limit: u64,
 }
 
@@ -143,8 +143,8 @@ pub fn records<T: GoJson>(out: &mut Vec<u8>, kind: &str, at: &Page, field: &str,
     object.end();
 }
 
-/// A page of records that are JSON already, under `field`, and the names of `missing` ones. As in a cluster of
-/// nats-server, a page behind the last record has a `total` of 0.
+/// A page of already encoded records under `field`, and the names of `missing` ones. As in a nats-server cluster, a
+/// page past the last record has a `total` of 0.
 pub fn gathered(
     out: &mut Vec<u8>,
     kind: &str,
@@ -164,7 +164,7 @@ pub fn gathered(
     object.end();
 }
 
-/// The answer to STREAM.INFO.
+/// The response to STREAM.INFO.
 pub fn stream_info<T: GoFields>(out: &mut Vec<u8>, at: &Page, info: &T) {
     let mut object = open(out, "stream_info_response");
     page(&mut object, at);
@@ -187,7 +187,7 @@ pub struct StoredMessage<'a> {
     pub time: GoTime,
 }
 
-/// The answer to STREAM.MSG.GET.
+/// The response to STREAM.MSG.GET.
 pub fn message(out: &mut Vec<u8>, message: &StoredMessage<'_>) {
     use crate::json::Base64;
     let mut json = Vec::with_capacity(message.data.len() * 4 / 3 + 128);
@@ -203,7 +203,7 @@ pub fn message(out: &mut Vec<u8>, message: &StoredMessage<'_>) {
     object.end();
 }
 
-/// The answer to CONSUMER.PAUSE.
+/// The response to CONSUMER.PAUSE.
 pub fn paused(out: &mut Vec<u8>, paused: bool, until: GoTime, remaining: Nanos) {
     let mut object = open(out, "consumer_pause_response");
     object.field("paused", &paused);
@@ -212,7 +212,7 @@ pub fn paused(out: &mut Vec<u8>, paused: bool, until: GoTime, remaining: Nanos) 
     object.end();
 }
 
-/// The answer to CONSUMER.RESET.
+/// The response to CONSUMER.RESET.
 pub fn reset<T: GoFields>(out: &mut Vec<u8>, info: &T, seq: u64) {
     let mut object = open(out, "consumer_reset_response");
     object.embed(info);
@@ -220,7 +220,7 @@ pub fn reset<T: GoFields>(out: &mut Vec<u8>, info: &T, seq: u64) {
     object.end();
 }
 
-/// A refusal of CONSUMER.RESET, which holds the sequence nevertheless.
+/// An error response to CONSUMER.RESET, which still includes `reset_seq`.
 pub fn reset_refused(out: &mut Vec<u8>, error: &ApiError) {
     let mut object = open(out, "consumer_reset_response");
     put_error(&mut object, error);
@@ -228,7 +228,7 @@ pub fn reset_refused(out: &mut Vec<u8>, error: &ApiError) {
     object.end();
 }
 
-/// The answer to STREAM.SNAPSHOT.
+/// The response to STREAM.SNAPSHOT.
 pub fn snapshot<T: GoJson>(out: &mut Vec<u8>, config: &T, state: &StreamState) {
     let mut object = open(out, "stream_snapshot_response");
     object.field("config", config);
@@ -236,14 +236,14 @@ pub fn snapshot<T: GoJson>(out: &mut Vec<u8>, config: &T, state: &StreamState) {
     object.end();
 }
 
-/// The answer to STREAM.RESTORE.
+/// The response to STREAM.RESTORE.
 pub fn restore(out: &mut Vec<u8>, deliver_subject: &str) {
     let mut object = open(out, "stream_restore_response");
     object.text("deliver_subject", deliver_subject);
     object.end();
 }
 
-/// A refused STREAM.RESTORE.
+/// An error response to STREAM.RESTORE.
 pub fn restore_error(out: &mut Vec<u8>, refusal: &ApiError) {
     let mut object = open(out, "stream_restore_response");
     put_error(&mut object, refusal);
@@ -251,7 +251,7 @@ pub fn restore_error(out: &mut Vec<u8>, refusal: &ApiError) {
     object.end();
 }
 
-/// A text as JSON, for callers that build small objects themselves.
+/// Encodes `text` as a JSON string, for callers that build small objects themselves.
 #[must_use]
 pub fn json_text(text: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len() + 2);

@@ -1,4 +1,4 @@
-//! Streams on the wire: configuration, state, information. Data only; rules are in the `jetstream` crate.
+//! Wire types for streams: configuration, state and info. The `jetstream` crate validates them.
 
 use std::collections::BTreeMap;
 
@@ -20,23 +20,23 @@ fn no_compression(json: &Json<'_>) -> String {
 }
 
 go_enum! {
-    /// Reason why the stream keeps a message.
+    /// The retention policy: how long a stream keeps a message.
     pub enum Retention: "server.RetentionPolicy", refuse cannot, {
-        /// Only the limits.
+        /// Until the stream's limits evict it.
         Limits => "limits",
-        /// Consumers that have not acknowledged it.
+        /// Until all interested consumers have acknowledged it.
         Interest => "interest",
-        /// The one consumer that has not acknowledged it.
+        /// Until its one consumer has acknowledged it.
         WorkQueue => "workqueue",
     }
 }
 
 go_enum! {
-    /// Policy when a limit is reached: which message gives way.
+    /// The discard policy: what happens when a limit is reached.
     pub enum Discard: "server.DiscardPolicy", refuse cannot, {
-        /// The oldest messages.
+        /// Evict the oldest messages.
         Old => "old",
-        /// The new one.
+        /// Reject the new message.
         New => "new",
     }
 }
@@ -62,23 +62,23 @@ go_enum! {
 }
 
 go_enum! {
-    /// When a stored message is on disk.
+    /// When a stored message is persisted to disk.
     pub enum PersistMode: "server.PersistModeType", refuse cannot, {
         /// Before it is acknowledged.
         Default => "default" | "",
-        /// Some time later.
+        /// Asynchronously, after it is acknowledged.
         Async => "async",
     }
 }
 
 go_struct! {
-    /// Where a stream may live.
+    /// Constraints on the servers that host a stream.
     pub struct Placement: "server.Placement" {
         /// Cluster name.
         cluster: String => "cluster", omit;
         /// Tags a server must have.
         tags: Vec<String> => "tags", omit;
-        /// Server that should lead.
+        /// The preferred leader.
         preferred: String => "preferred", omit;
     }
 }
@@ -130,17 +130,17 @@ go_struct! {
     pub struct StreamSource: "server.StreamSource" {
         /// Name of the origin stream.
         name: String => "name", keep;
-        /// First sequence wanted.
+        /// Start sequence.
         opt_start_seq: u64 => "opt_start_seq", omit;
-        /// First time wanted.
+        /// Start time.
         opt_start_time: Option<GoTime> => "opt_start_time", omit;
         /// Only these subjects.
         filter_subject: String => "filter_subject", omit;
-        /// Filters with new names.
+        /// Filters, each with a subject transform.
         subject_transforms: Vec<SubjectTransform> => "subject_transforms", omit;
         /// Another account or domain.
         external: Option<External> => "external", omit;
-        /// A consumer made beforehand.
+        /// A pre-created consumer.
         consumer: Option<SourceConsumer> => "consumer", omit;
     }
 }
@@ -148,9 +148,9 @@ go_struct! {
 go_struct! {
     /// Defaults and limits for consumers of a stream.
     pub struct ConsumerLimits: "server.StreamConsumerLimits" {
-        /// Longest inactivity of a consumer.
+        /// Maximum inactive threshold of a consumer.
         inactive_threshold: Nanos => "inactive_threshold", omit;
-        /// Most unacknowledged messages.
+        /// Maximum unacknowledged messages per consumer.
         max_ack_pending: i64 as "int" => "max_ack_pending", omit;
     }
 }
@@ -162,33 +162,33 @@ go_struct! {
         name: String => "name", keep;
         /// Free text.
         description: String => "description", omit;
-        /// Subjects it keeps.
+        /// Subjects that it captures.
         subjects: Vec<String> => "subjects", omit;
-        /// Reason why a message is kept.
+        /// The retention policy.
         retention: Retention => "retention", keep;
-        /// Most consumers; -1 is unlimited.
+        /// Maximum number of consumers; -1 is unlimited.
         max_consumers: i64 as "int" => "max_consumers", keep;
-        /// Most messages; -1 is unlimited.
+        /// Maximum number of messages; -1 is unlimited.
         max_msgs: i64 => "max_msgs", keep;
-        /// Most bytes; -1 is unlimited.
+        /// Maximum number of bytes; -1 is unlimited.
         max_bytes: i64 => "max_bytes", keep;
-        /// Greatest age; 0 is unlimited.
+        /// Maximum message age; 0 is unlimited.
         max_age: Nanos => "max_age", keep;
-        /// Most messages of one subject; -1 is unlimited.
+        /// Maximum messages per subject; -1 is unlimited.
         max_msgs_per_subject: i64 => "max_msgs_per_subject", keep;
         /// Largest message, headers included; -1 is unlimited.
         max_msg_size: i32 => "max_msg_size", omit;
-        /// Messages that give way.
+        /// The discard policy.
         discard: Discard => "discard", keep;
         /// File or memory.
         storage: Storage => "storage", keep;
-        /// Copies.
+        /// Number of replicas.
         num_replicas: i64 as "int" => "num_replicas", keep;
         /// Do not acknowledge publishes.
         no_ack: bool => "no_ack", omit;
         /// How long message ids are remembered.
         duplicate_window: Nanos => "duplicate_window", omit;
-        /// Where it may live.
+        /// Placement constraints.
         placement: Option<Placement> => "placement", omit;
         /// Origin it mirrors.
         mirror: Option<StreamSource> => "mirror", omit;
@@ -198,7 +198,7 @@ go_struct! {
         compression: Compression => "compression", keep;
         /// Sequence of the first message.
         first_seq: u64 => "first_seq", omit;
-        /// Renames subjects on the way in.
+        /// Transforms the subjects of incoming messages.
         subject_transform: Option<SubjectTransform> => "subject_transform", omit;
         /// Publishes stored messages again.
         republish: Option<Republish> => "republish", omit;
@@ -206,7 +206,7 @@ go_struct! {
         allow_direct: bool => "allow_direct", keep;
         /// Answer direct gets of the origin.
         mirror_direct: bool => "mirror_direct", keep;
-        /// Discard new also per subject.
+        /// Apply `Discard::New` to the per-subject limit too.
         discard_new_per_subject: bool => "discard_new_per_subject", omit;
         /// Nothing may change any more.
         sealed: bool => "sealed", keep;
@@ -228,11 +228,11 @@ go_struct! {
         allow_atomic: bool => "allow_atomic", omit;
         /// Scheduled messages.
         allow_msg_schedules: bool => "allow_msg_schedules", omit;
-        /// When a message is on disk.
+        /// When a message is persisted to disk.
         persist_mode: PersistMode => "persist_mode", omit;
         /// Fast ingest batches.
         allow_batched: bool => "allow_batched", omit;
-        /// Free key-value pairs.
+        /// User-defined key-value pairs.
         metadata: BTreeMap<String, String> => "metadata", omit;
     }
 }
@@ -264,13 +264,13 @@ go_struct! {
         last_ts: GoTime => "last_ts", keep;
         /// Distinct subjects.
         num_subjects: u64 as "int" => "num_subjects", omit;
-        /// Messages by subject, when asked for.
+        /// Message counts by subject, if requested.
         subjects: BTreeMap<String, u64> => "subjects", omit;
         /// Sequences deleted between first and last.
         num_deleted: u64 as "int" => "num_deleted", omit;
-        /// Deleted sequences, when asked for.
+        /// Deleted sequences, if requested.
         deleted: Vec<u64> => "deleted", omit;
-        /// Damage.
+        /// Messages lost to damage.
         lost: Option<LostData> => "lost", omit;
         /// Consumers.
         consumer_count: u64 as "int" => "consumer_count", keep;
@@ -296,7 +296,7 @@ go_struct! {
         name: String => "name", keep;
         /// Another account or domain.
         external: Option<External> => "external", omit;
-        /// Messages behind.
+        /// Messages by which it lags the origin.
         lag: u64 => "lag", keep;
         /// Last sequence of the origin seen.
         seq: u64 => "seq", omit;
@@ -304,9 +304,9 @@ go_struct! {
         active: Nanos => "active", keep;
         /// The error.
         error: Option<ApiErrorJson> => "error", omit;
-        /// Filter in force.
+        /// The current filter.
         filter_subject: String => "filter_subject", omit;
-        /// Transforms in force.
+        /// The current transforms.
         subject_transforms: Vec<SubjectTransform> => "subject_transforms", omit;
     }
 }
@@ -316,17 +316,17 @@ go_struct! {
     pub struct ApiErrorJson: "server.ApiError" {
         /// HTTP-like status.
         code: i64 as "int" => "code", keep;
-        /// Which error.
+        /// The JetStream error code.
         err_code: i64 as "uint16" => "err_code", keep;
-        /// Text.
+        /// The error text.
         description: String => "description", keep;
     }
 }
 
 go_struct! {
-    /// Fields of any answer that is a refusal.
+    /// The error field common to all API responses.
     pub struct Refusal: "server.ApiResponse" {
-        /// Why.
+        /// The error, if the request failed.
         error: Option<ApiErrorJson> => "error", omit;
     }
 }
@@ -352,17 +352,17 @@ impl From<&ApiError> for ApiErrorJson {
 }
 
 go_struct! {
-    /// All about a stream.
+    /// The configuration and state of a stream.
     pub struct StreamInfo: "server.StreamInfo" {
         /// Configuration.
         config: StreamConfig => "config", keep;
-        /// When it was made.
+        /// When it was created.
         created: GoTime => "created", keep;
         /// Messages and bytes.
         state: StreamState => "state", keep;
         /// JetStream domain.
         domain: String => "domain", omit;
-        /// Where it runs.
+        /// Its cluster and replicas.
         cluster: Option<ClusterInfo> => "cluster", omit;
         /// State of the mirror.
         mirror: Option<SourceInfo> => "mirror", omit;
@@ -370,7 +370,7 @@ go_struct! {
         sources: Vec<SourceInfo> => "sources", omit;
         /// Other streams with the same messages.
         alternates: Vec<StreamAlternate> => "alternates", omit;
-        /// Time of the answer.
+        /// Time of the response.
         ts: GoTime => "ts", keep;
     }
 }
@@ -380,7 +380,7 @@ go_struct! {
 pub struct StreamRequest {
     /// The configuration.
     pub config: StreamConfig,
-    /// Refuse instead of correcting.
+    /// Reject settings instead of adjusting them.
     pub pedantic: bool,
 }
 

@@ -1,9 +1,9 @@
-//! API subjects: what a request on `$JS.API.…` asks for. Parses and builds; decides nothing.
+//! Parses JetStream API subjects (`$JS.API.…`) and validates stream and consumer names.
 
-/// Begins every API subject.
+/// Prefix of every API subject.
 pub const API_PREFIX: &str = "$JS.API.";
 
-/// Call of an API subject, borrowed from the subject.
+/// An API call, with its arguments borrowed from the subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(
     missing_docs,
@@ -120,7 +120,7 @@ pub enum ApiCall<'a> {
 }
 
 impl<'a> ApiCall<'a> {
-    /// Reads what follows [`API_PREFIX`]; `None` if no call of that form exists.
+    /// Parses the subject after [`API_PREFIX`]. Returns `None` if there is no such call.
     #[must_use]
     pub fn parse(rest: &'a str) -> Option<Self> {
         let (group, tail) = rest.split_once('.').unwrap_or((rest, ""));
@@ -181,7 +181,7 @@ impl<'a> ApiCall<'a> {
             ["DURABLE", "CREATE", stream, consumer] => Self::ConsumerDurableCreate { stream, consumer },
             ["NAMES", stream] => Self::ConsumerNames { stream },
             ["LIST", stream] => Self::ConsumerList { stream },
-            // Natterjack's own: the info with the reasons why nothing is delivered.
+            // `EXPLAIN` is a Natterjack extension: the info, plus the reasons why nothing is delivered.
             ["INFO" | "EXPLAIN", stream, consumer] => Self::ConsumerInfo { stream, consumer },
             ["DELETE", stream, consumer] => Self::ConsumerDelete { stream, consumer },
             ["PAUSE", stream, consumer] => Self::ConsumerPause { stream, consumer },
@@ -235,7 +235,7 @@ impl<'a> ApiCall<'a> {
     }
 }
 
-/// Fault of a stream or consumer name.
+/// Why a stream or consumer name is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameProblem {
     /// Empty.
@@ -286,8 +286,8 @@ pub fn is_api_request(subject: &[u8]) -> bool {
     }
 }
 
-/// Whether servers act on or route messages on `subject` specially. JetStream sends no user's data there: it would bypass that
-/// user's permissions.
+/// Whether servers interpret or specially route messages on `subject`. JetStream never sends user data there, since
+/// that would bypass the user's permissions.
 #[doc(hidden)]
 #[must_use]
 pub fn is_reserved_destination(subject: &[u8]) -> bool {

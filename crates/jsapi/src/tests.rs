@@ -1,4 +1,4 @@
-//! Wire forms captured from nats-server 2.15.1, read and written again byte for byte; refusals in its words.
+//! Round-trip tests on JSON captured from nats-server 2.15.1, and tests of its error texts.
 
 use crate::consumer::{ConsumerInfo, CreateRequest};
 use crate::json::{self, GoFields};

@@ -1,4 +1,4 @@
-//! API levels: which server a configuration needs, and the metadata that says so (ADR-44).
+//! API levels: the level that a configuration requires, and the metadata that records it (ADR-44).
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ pub const PEER_VERSION: &str = NATS_SERVER_VERSION;
 
 /// Metadata key: level the asset needs.
 pub const REQUIRED_LEVEL_KEY: &str = "_nats.req.level";
-/// Metadata key: version of the answering server.
+/// Metadata key: version of the responding server.
 pub const SERVER_VERSION_KEY: &str = "_nats.ver";
-/// Metadata key: level of the answering server.
+/// Metadata key: API level of the responding server.
 pub const SERVER_LEVEL_KEY: &str = "_nats.level";
 
 /// The level a stream configuration needs.
@@ -44,29 +44,29 @@ pub fn consumer_level(config: &ConsumerConfig) -> i64 {
     }
     let paused = config.pause_until.is_some_and(|t| !t.is_zero());
     let grouped = config.priority_policy != PriorityPolicy::None || !config.priority_groups.is_empty();
-    // Below zero counts too: it is corrected only afterwards.
+    // A negative timeout counts too, since it is only corrected afterwards.
     i64::from(paused || grouped || config.priority_timeout.0 != 0)
 }
 
-/// Sets the required level, taking the answering server's keys away: the form that is stored.
+/// Prepares metadata for storage: sets the required level and removes the responding server's keys.
 pub fn set_stored(metadata: &mut BTreeMap<String, String>, level: i64) {
     clear_shown(metadata);
     metadata.insert(REQUIRED_LEVEL_KEY.into(), level.to_string());
 }
 
-/// Adds the answering server's keys: the form that is shown.
+/// Adds the responding server's version and level, for responses.
 pub fn set_shown(metadata: &mut BTreeMap<String, String>) {
     metadata.insert(SERVER_VERSION_KEY.into(), NATS_SERVER_VERSION.into());
     metadata.insert(SERVER_LEVEL_KEY.into(), API_LEVEL.to_string());
 }
 
-/// Takes the answering server's keys away again: lists show what is stored.
+/// Removes the responding server's version and level. List responses show the stored metadata.
 pub fn clear_shown(metadata: &mut BTreeMap<String, String>) {
     metadata.remove(SERVER_VERSION_KEY);
     metadata.remove(SERVER_LEVEL_KEY);
 }
 
-/// Takes all versioning keys away, for comparing configurations.
+/// Removes all versioning keys, for comparing configurations.
 pub fn strip(metadata: &mut BTreeMap<String, String>) {
     metadata.retain(|key, _| !key.starts_with("_nats."));
 }

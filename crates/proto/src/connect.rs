@@ -1,16 +1,16 @@
-//! The `CONNECT` a client sends, read as nats-server's Go decoder would: names in any case, unknown names ignored, a wrong
-//! type refused, absent fields at their defaults.
+//! A client's `CONNECT`, parsed like nats-server's Go decoder does: field names are case-insensitive, unknown fields
+//! are ignored, wrong types are rejected, and absent fields keep their defaults.
 
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// Why a `CONNECT` is refused. The connection closes without a text.
+/// Why a `CONNECT` is rejected. The connection is closed without an `-ERR`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectError {
     /// Not JSON, or not an object.
     #[error("{0}")]
     Syntax(String),
-    /// A field of another type.
+    /// A field has the wrong type.
     #[error("json: cannot unmarshal {found} into Go struct field ClientOpts.{field} of type {expected}")]
     Type {
         /// JSON type found.
@@ -66,15 +66,15 @@ pub struct Connect {
     pub version: String,
     /// Client protocol: 0, or 1 for asynchronous INFO.
     pub protocol: i64,
-    /// Retired: any value is refused.
+    /// Obsolete: any value is rejected.
     #[serde(skip)]
     pub account: String,
-    /// Retired: any value is refused.
+    /// Obsolete: any value is rejected.
     #[serde(skip)]
     pub new_account: bool,
     /// The client understands headers.
     pub headers: bool,
-    /// The client wants a `503` status when nobody listens.
+    /// The client wants a `503` status when a request has no subscribers.
     pub no_responders: bool,
 }
 
@@ -105,7 +105,7 @@ impl Default for Connect {
 }
 
 impl Connect {
-    /// Reads the JSON of a `CONNECT` over the defaults.
+    /// Parses the JSON of a `CONNECT` on top of the defaults.
     ///
     /// # Errors
     /// [`ConnectError`] with the text nats-server logs.
@@ -113,7 +113,7 @@ impl Connect {
         Self::default().updated(json)
     }
 
-    /// Reads a repeated `CONNECT` over the options in force: what it does not name stays, as in nats-server.
+    /// Applies a repeated `CONNECT` to the current options. As in nats-server, absent fields keep their values.
     ///
     /// # Errors
     /// [`ConnectError`] with the text nats-server logs.

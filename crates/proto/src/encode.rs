@@ -1,4 +1,4 @@
-//! Operations to bytes, appended to a caller's buffer. Allocates nothing besides that buffer's growth.
+//! Encodes operations into the caller's buffer. Allocates only to grow that buffer.
 
 use crate::errors::ServerError;
 
@@ -38,7 +38,7 @@ pub fn msg_tail(out: &mut Vec<u8>, reply: Option<&[u8]>, headers_len: Option<usi
     out.extend_from_slice(CRLF);
 }
 
-/// Appends a whole `PUB`, or `HPUB` when `headers` is not empty.
+/// Appends a complete `PUB`, or `HPUB` if `headers` is not empty.
 pub fn publish(out: &mut Vec<u8>, subject: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) {
     let with_headers = !headers.is_empty();
     out.extend_from_slice(if with_headers { b"HPUB " } else { b"PUB " });

@@ -1,28 +1,28 @@
-//! Refusals of a server: the exact `-ERR` texts, and which of them close the connection.
+//! The `-ERR` messages that a server sends, and which of them close the connection.
 //!
-//! Texts are those of nats-server 2.15.1, asked by running it.
+//! The texts were recorded from nats-server 2.15.1.
 
 use crate::quote::quote;
 
-/// A refusal with nats-server's text.
+/// An `-ERR` with nats-server's text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServerError {
-    /// The parser met a byte that no verb has.
+    /// The input is not a known operation.
     UnknownProtocolOperation,
     /// Arguments longer than `max_control_line`.
     MaximumControlLine,
     /// Declared size above `max_payload`.
     MaximumPayload,
-    /// Bad credentials, a missing CONNECT, or the retired account fields.
+    /// Bad credentials, a missing CONNECT, or the obsolete account fields.
     AuthorizationViolation,
     /// No CONNECT in time.
     AuthenticationTimeout,
-    /// The user's validity ended.
+    /// The user's authentication expired.
     UserAuthenticationExpired,
     /// The user was revoked.
     UserAuthenticationRevoked,
-    /// The account's validity ended.
+    /// The account's authentication expired.
     AccountAuthenticationExpired,
     /// Too many unanswered PINGs.
     StaleConnection,
@@ -30,13 +30,13 @@ pub enum ServerError {
     MaximumConnections,
     /// `max_connections` of the account reached.
     MaximumAccountConnections,
-    /// A plain client on a TLS port.
+    /// A client without TLS on a port that requires it.
     TlsRequired,
     /// CONNECT asked for a protocol version that does not exist.
     InvalidClientProtocol,
     /// CONNECT asked for no-responders without headers.
     NoRespondersRequiresHeaders,
-    /// The account could not be bound; the connection stays.
+    /// The account could not be bound; the connection stays open.
     FailedAccountRegistration,
     /// `max_subscriptions` reached.
     MaximumSubscriptions,
@@ -61,7 +61,7 @@ pub enum ServerError {
         /// The queue group asked for.
         queue: Option<Vec<u8>>,
     },
-    /// Subscription taken away by a changed configuration.
+    /// A configuration change revoked the subscription.
     SubscriptionRevoked {
         /// The subject.
         subject: Vec<u8>,
@@ -73,7 +73,7 @@ pub enum ServerError {
         /// The subject.
         subject: Vec<u8>,
     },
-    /// Queue subscription taken away by a changed configuration.
+    /// A configuration change revoked the queue subscription.
     QueueSubscriptionRevoked {
         /// The subject.
         subject: Box<[u8]>,

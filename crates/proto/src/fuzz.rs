@@ -1,4 +1,4 @@
-//! Entry points for fuzzers: any bytes, no panic, and the same outcome for every chunking.
+//! Fuzz targets: no input may panic, and the result must not depend on how the input is split into chunks.
 
 use crate::leaf::{LeafConnect, LeafInfo};
 use crate::proxy_protocol::{self, Header};
@@ -6,10 +6,10 @@ use crate::route::{RouteConnect, RouteInfo, RouteParser, Scope};
 use crate::ws::{Decoder, Dial, Event, Inflater, Request, tunnelled};
 use crate::{ClientParser, Headers, ServerParser, Step};
 
-/// Parses `input` whole, then once more a byte at a time, and compares what came out.
+/// Parses `input` at once and then a byte at a time, and compares the results.
 ///
 /// # Panics
-/// When the two disagree: that is the finding.
+/// If the results differ.
 pub fn fuzz_one(input: &[u8]) {
     let parser = ClientParser::default();
     assert_eq!(
@@ -30,10 +30,10 @@ pub fn fuzz_one(input: &[u8]) {
     let _unused = (headers.get("Nats-Msg-Id"), headers.status());
 }
 
-/// Reads `input` as operations of routes and leaf nodes, whole and growing by a byte at a time, and as their INFO and CONNECT.
+/// Parses `input` as route and leaf node operations, at once and a byte at a time, and as their INFO and CONNECT.
 ///
 /// # Panics
-/// When the two disagree: that is the finding.
+/// If the results differ.
 pub fn fuzz_servers(input: &[u8]) {
     for scope in [
         Scope::Accounts,
@@ -54,10 +54,10 @@ pub fn fuzz_servers(input: &[u8]) {
     fuzz_handshakes(input);
 }
 
-/// Reads `input` as the JSON of INFO and CONNECT of routes, gateways and leaf nodes, and writes and reads each once more.
+/// Parses `input` as the INFO and CONNECT JSON of routes, gateways and leaf nodes, and round-trips each.
 ///
 /// # Panics
-/// When a written line is not one line, or reads back differently: that is the finding.
+/// If an encoded line contains a line break, or does not round-trip.
 pub fn fuzz_handshakes(input: &[u8]) {
     // Gateways use the INFO and CONNECT of routes.
     round_trip(input, RouteInfo::parse, RouteInfo::encode);
@@ -78,7 +78,7 @@ fn round_trip<T>(json: &[u8], parse: fn(&[u8]) -> serde_json::Result<T>, encode:
     assert_eq!(line, again, "a written line reads back differently");
 }
 
-/// Operations in `input`, as text, with `size` bytes coming at a time, and whether it failed.
+/// Parses `input` in chunks of `size` bytes. Returns the operations as text, and whether parsing failed.
 fn run_servers(parser: &RouteParser, input: &[u8], size: usize) -> (Vec<String>, bool) {
     let (mut seen, mut start, mut end) = (Vec::new(), 0, 0);
     while end < input.len() {
@@ -98,10 +98,10 @@ fn run_servers(parser: &RouteParser, input: &[u8], size: usize) -> (Vec<String>,
     (seen, false)
 }
 
-/// Reads `input` as frames of a WebSocket, whole and a byte at a time, and as a request that opens one.
+/// Parses `input` as WebSocket frames, at once and a byte at a time, and as an upgrade request.
 ///
 /// # Panics
-/// When the two disagree: that is the finding.
+/// If the results differ.
 pub fn fuzz_ws(input: &[u8]) {
     for compressed in [false, true] {
         assert_eq!(
@@ -135,7 +135,7 @@ pub fn fuzz_ws(input: &[u8]) {
     }
 }
 
-/// Data and control frames in `input`, read in pieces of `size`, and how it ended.
+/// Decodes `input` in chunks of `size` bytes. Returns the message data, and the control frames and any error as text.
 fn run_frames(input: &[u8], compressed: bool, size: usize) -> (Vec<u8>, Vec<String>) {
     let mut decoder = Decoder::new(false, compressed);
     let (mut data, mut seen) = (Vec::new(), Vec::new());
@@ -161,7 +161,7 @@ fn run_frames(input: &[u8], compressed: bool, size: usize) -> (Vec<u8>, Vec<Stri
     (data, seen)
 }
 
-/// The operations in `input`, as text, and how it ended.
+/// Returns the operations in `input` as text, and the error, if any.
 fn run_client(parser: &ClientParser, input: &[u8]) -> (Vec<String>, Option<String>) {
     let mut rest = input;
     let mut seen = Vec::new();
@@ -178,7 +178,7 @@ fn run_client(parser: &ClientParser, input: &[u8]) -> (Vec<String>, Option<Strin
     }
 }
 
-/// The same, with the input growing a byte at a time.
+/// Like `run_client`, with the input growing a byte at a time.
 fn run_growing(parser: &ClientParser, input: &[u8]) -> (Vec<String>, Option<String>) {
     let mut seen = Vec::new();
     let mut start = 0;
@@ -197,7 +197,7 @@ fn run_growing(parser: &ClientParser, input: &[u8]) -> (Vec<String>, Option<Stri
     (seen, None)
 }
 
-/// The failure, without the excerpt of input that depends on how much had arrived.
+/// Formats the error without its input excerpt, which depends on how much had arrived.
 fn kind(error: &crate::ParseError) -> String {
     match error {
         crate::ParseError::UnknownOperation { at, .. } => format!("unknown at {at}"),

@@ -1,5 +1,5 @@
-//! The `NATS/1.0` header block: read in place, edited into a caller's buffer. The server matches names byte by byte, so
-//! lookups are case-sensitive. Never validates beyond what a lookup needs.
+//! The `NATS/1.0` header block: read in place, and edited into the caller's buffer. Lookups are case-sensitive, as in
+//! the server, and validate no more than they need.
 
 /// First line of a block without status.
 pub const VERSION_LINE: &[u8] = b"NATS/1.0\r\n";
@@ -10,7 +10,7 @@ const VERSION: &[u8] = b"NATS/1.0";
 pub struct Headers<'a>(&'a [u8]);
 
 impl<'a> Headers<'a> {
-    /// A view of `block`, which may be empty or malformed: then it has no fields.
+    /// A view of `block`. An empty or malformed block has no fields.
     #[must_use]
     pub const fn new(block: &'a [u8]) -> Self {
         Self(block)

@@ -1,10 +1,11 @@
-//! The `INFO` a server sends. Field order and omissions are nats-server's; `natterjack` is ours and comes last.
+//! The `INFO` that a server sends to clients. Field order and omissions are nats-server's; the extra field `natterjack`
+//! comes last.
 
 use serde::{Deserialize, Serialize};
 
 use crate::json_line::{self, is_default};
 
-/// Facts that a server tells about itself. Empty optional fields are left out.
+/// A server's description of itself. Empty optional fields are omitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(
@@ -16,7 +17,7 @@ pub struct Info {
     pub server_id: String,
     /// Configured name, or the id.
     pub server_name: String,
-    /// Version of the nats-server whose behaviour is spoken; clients gate features on it.
+    /// The nats-server version that this server is compatible with; clients gate features on it.
     pub version: String,
     /// Protocol version, 1 to clients.
     pub proto: i32,
@@ -48,10 +49,10 @@ pub struct Info {
     /// Whether JetStream is on.
     #[serde(skip_serializing_if = "is_default")]
     pub jetstream: bool,
-    /// Number of this connection.
+    /// The ID of this connection.
     #[serde(skip_serializing_if = "is_default")]
     pub client_id: u64,
-    /// Address the client was seen under.
+    /// The client's IP address as the server sees it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub client_ip: String,
     /// Bytes to sign for nkey authentication.
@@ -69,7 +70,7 @@ pub struct Info {
     /// Lame duck mode: the server is about to stop.
     #[serde(skip_serializing_if = "is_default")]
     pub ldm: bool,
-    /// This INFO follows CONNECT and says what the connection is bound to.
+    /// Whether this INFO follows CONNECT and reports the connection's account.
     #[serde(skip_serializing_if = "is_default")]
     pub connect_info: bool,
     /// Account the connection is bound to.
@@ -95,10 +96,10 @@ impl Info {
         json_line::append(out, b"INFO ", self, b" \r\n");
     }
 
-    /// Reads the JSON of an `INFO`.
+    /// Parses the JSON of an `INFO`.
     ///
     /// # Errors
-    /// When it is no JSON object or a field has another type.
+    /// If it is not a JSON object, or a field has the wrong type.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }

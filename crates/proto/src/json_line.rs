@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// Tells serde to leave a field out.
+/// The `skip_serializing_if` predicate for fields with their default value.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

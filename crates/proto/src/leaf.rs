@@ -1,12 +1,14 @@
-//! The `INFO` and `CONNECT` by which a leaf node and its hub get to know each other. Their operations are those of
-//! [`crate::route`] in the form of [`crate::route::Scope::LeafNode`]. Field names are nats-server's; unknown ones are ignored.
+//! The `INFO` and `CONNECT` of the leaf node handshake. Field names are nats-server's; unknown ones are ignored.
+//!
+//! The hub sends `INFO`, the leaf node replies with `CONNECT`, and the hub sends a second `INFO` with the account and
+//! permissions. Later operations are those of [`crate::route`], with [`crate::route::Scope::LeafNode`].
 
 use serde::{Deserialize, Serialize};
 
 use crate::json_line::{self, is_default};
 use crate::route::SubjectPermission;
 
-/// `INFO` of a hub to its leaf node: before the leaf node's `CONNECT`, and again with what that gave it access to.
+/// A hub's `INFO`: sent before the leaf node's `CONNECT`, and again afterwards with its account and permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -28,7 +30,7 @@ pub struct LeafInfo {
     pub git_commit: String,
     /// Language and compiler version.
     pub go: String,
-    /// Host of the port for leaf nodes.
+    /// Host of the leaf node listener.
     pub host: String,
     /// Port for leaf nodes.
     pub port: u16,
@@ -40,7 +42,7 @@ pub struct LeafInfo {
     /// Whether a TLS handshake follows.
     #[serde(skip_serializing_if = "is_default")]
     pub tls_required: bool,
-    /// Whether the leaf node must show a certificate in it.
+    /// Whether the leaf node must present a client certificate.
     #[serde(skip_serializing_if = "is_default")]
     pub tls_verify: bool,
     /// Largest headers plus payload, bytes.
@@ -48,10 +50,10 @@ pub struct LeafInfo {
     /// Whether JetStream is on.
     #[serde(skip_serializing_if = "is_default")]
     pub jetstream: bool,
-    /// Where other leaf nodes reach it.
+    /// The address at which other leaf nodes can reach the hub.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub ip: String,
-    /// Number of the connection; only a port for routes leaves it out.
+    /// The ID of the connection; only a route listener omits it.
     #[serde(skip_serializing_if = "is_default")]
     pub client_id: u64,
     /// Bytes to sign.
@@ -66,7 +68,7 @@ pub struct LeafInfo {
     /// WebSocket addresses of its cluster's servers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ws_connect_urls: Vec<String>,
-    /// Whether this is the answer to `CONNECT`.
+    /// Whether this is the response to `CONNECT`.
     #[serde(skip_serializing_if = "is_default")]
     pub connect_info: bool,
     /// How it compresses the connection: `off`, `accept`, `s2_fast`…
@@ -87,21 +89,22 @@ pub struct LeafInfo {
     /// Subjects on which the leaf node may send messages to the hub.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<SubjectPermission>,
-    /// Set by Natterjack if `import` allows queue groups: it accepts interest that only such an entry allows.
+    /// Set by Natterjack if `import` has entries with queue groups: the hub accepts interest that only such an entry
+    /// allows.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_queue_permissions: bool,
-    /// Set by Natterjack if leaf nodes can join its JetStream; in the answer to `CONNECT`, if this one does.
+    /// Set by Natterjack if leaf nodes can extend its JetStream; in the response to `CONNECT`, if this leaf node does.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub nj_extends: bool,
     /// Whether it answers `CONNECT` with another `INFO`.
     #[serde(skip_serializing_if = "is_default")]
     pub info_on_connect: bool,
-    /// Addresses of its cluster's ports for leaf nodes. Only such a port sends them.
+    /// Addresses of the leaf node listeners in its cluster. Only a leaf node listener sends them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leafnode_urls: Option<Vec<String>>,
-    /// Name of the cluster, when the port reached is a gateway's.
+    /// Name of the cluster, if the connection reached a gateway listener.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
 }
@@ -123,22 +126,22 @@ impl LeafInfo {
         json_line::append(out, b"INFO ", self, b" \r\n");
     }
 
-    /// Reads the JSON of an `INFO`.
+    /// Parses the JSON of an `INFO`.
     ///
     /// # Errors
-    /// When it is no JSON object or a field has another type.
+    /// If it is not a JSON object, or a field has the wrong type.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }
 
-    /// Whether it was sent by a port for leaf nodes. With `no_advertise` nats-server sends no `leafnode_urls`.
+    /// Whether a leaf node listener sent this. With `no_advertise`, nats-server sends no `leafnode_urls`.
     #[must_use]
     pub const fn is_of_leafnode_port(&self) -> bool {
         self.client_id != 0 && (self.leafnode_urls.is_some() || self.info_on_connect)
     }
 }
 
-/// The `CONNECT` of a server that comes as a leaf node.
+/// The `CONNECT` of a server that connects as a leaf node.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -159,7 +162,7 @@ pub struct LeafConnect {
     /// Signature over the nonce.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sig: String,
-    /// Signature over the nonce by a proxy on the way.
+    /// A trusted proxy's signature over the nonce.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub proxy_sig: String,
     /// User name.
@@ -183,7 +186,7 @@ pub struct LeafConnect {
     /// Whether it acts as the hub although it opens the connection.
     #[serde(skip_serializing_if = "is_default")]
     pub is_hub: bool,
-    /// Name of its cluster; that of a server without one is its own.
+    /// Name of its cluster, or its own name if it has no cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster: String,
     /// Whether it understands headers.
@@ -192,16 +195,16 @@ pub struct LeafConnect {
     /// Whether JetStream is on.
     #[serde(skip_serializing_if = "is_default")]
     pub jetstream: bool,
-    /// Subjects on which the hub sends it nothing.
+    /// Subjects on which the hub must not send it messages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deny_pub: Vec<String>,
-    /// Whether the hub is to keep the interest of other leaf nodes from it.
+    /// Whether the hub should withhold the interest of other leaf nodes.
     #[serde(skip_serializing_if = "is_default")]
     pub isolate: bool,
-    /// How it compresses the connection; empty where it cannot.
+    /// Its compression mode; empty if it does not support compression.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub compress_mode: String,
-    /// The account on its side.
+    /// The leaf node's local account.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub remote_account: String,
     /// Version of the protocol between servers.
@@ -210,7 +213,7 @@ pub struct LeafConnect {
     /// Language of a client. Servers leave it empty, so that a client at the wrong port is recognised.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub lang: String,
-    /// Name of a cluster whose gateway came to the wrong port.
+    /// Name of the cluster, if a gateway connected to the wrong port.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
     /// Set by Natterjack to join the hub's JetStream.
@@ -235,10 +238,10 @@ impl LeafConnect {
         json_line::append(out, b"CONNECT ", self, b"\r\n");
     }
 
-    /// Reads the JSON of a `CONNECT`.
+    /// Parses the JSON of a `CONNECT`.
     ///
     /// # Errors
-    /// When it is no JSON object or a field has another type.
+    /// If it is not a JSON object, or a field has the wrong type.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }
@@ -248,9 +251,9 @@ impl LeafConnect {
 mod tests {
     use super::*;
 
-    /// The answer of a nats-server 2.15.1 to a user with permissions.
+    /// The response of nats-server 2.15.1 to a user with permissions.
     const INFO: &str = r#"{"server_id":"NA","server_name":"hub","version":"2.15.1","proto":3,"git_commit":"b2fd3ef","go":"go1.27.2","host":"127.0.0.1","port":31003,"headers":true,"auth_required":true,"max_payload":1048576,"jetstream":true,"ip":"127.0.0.1:31003","client_id":8,"domain":"H","connect_info":true,"remote_account":"A","api_lvl":5,"import":{"allow":["s.>"],"deny":["s.x"]},"export":{"allow":["p.>"]},"info_on_connect":true,"leafnode_urls":["127.0.0.1:31003"]}"#;
-    /// `CONNECT` of such a server that comes as a leaf node.
+    /// The `CONNECT` of nats-server 2.15.1 as a leaf node.
     const CONNECT: &str = r#"{"version":"2.15.1","user":"u","pass":"p","server_id":"NB","domain":"L","name":"leaf","cluster":"leaf","headers":true,"jetstream":true,"deny_pub":["di.>"],"compress_mode":"off","remote_account":"A","protocol":3}"#;
 
     #[test]

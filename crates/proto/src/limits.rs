@@ -1,17 +1,17 @@
-//! Limits of the client protocol. Constants and the relations among them, nothing else.
+//! Limits of the client protocol.
 
-/// Longest argument part of a control line, bytes, unless configured otherwise (`max_control_line`).
+/// The default `max_control_line`: the maximum length of a control line's arguments, in bytes.
 pub const CONTROL_LINE_BYTES_MAX: usize = 4096;
-/// Longest headers plus payload of one message, bytes, unless configured otherwise (`max_payload`).
+/// The default `max_payload`: the maximum size of a message's headers and payload, in bytes.
 pub const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
 /// Largest `max_payload` that is configured without a warning, bytes.
 pub const PAYLOAD_BYTES_WARN: usize = 8 * 1024 * 1024;
-/// Longest text behind a verb that ignores it (`PING`, `PONG`, `+OK`), bytes.
+/// Maximum length of the ignored text after `PING`, `PONG` or `+OK`, in bytes.
 pub const BARE_LINE_BYTES_MAX: usize = 64 * 1024;
-/// Digits of a size in `PUB`, `HPUB` and `MSG`; nats-server refuses longer ones.
+/// Maximum digits of a size in `PUB`, `HPUB` and `MSG`, as in nats-server.
 pub const SIZE_DIGITS_MAX: usize = 9;
 const SIZE_MAX: u64 = 999_999_999;
-/// Most arguments any client verb takes (`HPUB subject reply header-size total-size`).
+/// Maximum arguments of a client operation (`HPUB subject reply header-size total-size`).
 pub const ARGS_MAX: usize = 4;
 
 // A size that passes the digit limit always fits, also on a 32-bit machine.

@@ -1,4 +1,5 @@
-//! The PROXY protocol header, versions 1 and 2, that a load balancer puts before the bytes of a client. Texts are nats-server's.
+//! The PROXY protocol header (versions 1 and 2), which a load balancer sends before a client's bytes. The error texts
+//! are nats-server's.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -12,10 +13,10 @@ const STREAM: u8 = 0x01;
 const INET: u8 = 0x10;
 const INET6: u8 = 0x20;
 
-/// Beginning of a connection.
+/// The result of looking for a header at the start of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Header {
-    /// More bytes are needed to say.
+    /// More bytes are needed to decide.
     Incomplete,
     /// No header.
     Absent,
@@ -37,26 +38,26 @@ pub enum Header {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ProxyError {
-    /// Version 1 with the wrong words.
+    /// A malformed version 1 line.
     Format,
     /// Version 1 with a malformed address.
     Address,
     /// Version 2 for datagrams, or for no protocol.
     NotStream,
-    /// Version 2 with another number in the field for the version.
+    /// A version 2 signature with a different version number.
     Version(u8),
-    /// Version 2 with another command.
+    /// Version 2 with an unknown command.
     Command(u8),
-    /// Version 2 with another address family.
+    /// Version 2 with an unsupported address family.
     Family(u8),
-    /// Version 2 with fewer bytes than the family has.
+    /// Version 2 with too little address data for its family.
     Short {
         /// 4 or 6.
         family: u8,
-        /// Bytes there are.
+        /// Length of the address data, in bytes.
         len: usize,
     },
-    /// Version 1 with a line longer than any can be.
+    /// A version 1 line that exceeds the maximum length.
     Long,
 }
 
@@ -79,7 +80,7 @@ impl std::fmt::Display for ProxyError {
 
 impl std::error::Error for ProxyError {}
 
-/// Reads the header that `bytes` begin with.
+/// Parses the header at the start of `bytes`.
 ///
 /// ```
 /// use natterjack_proto::proxy_protocol::{Header, parse};
@@ -89,7 +90,7 @@ impl std::error::Error for ProxyError {}
 /// ```
 ///
 /// # Errors
-/// [`ProxyError`] for a header that makes no sense.
+/// [`ProxyError`] for an invalid or unsupported header.
 pub fn parse(bytes: &[u8]) -> Result<Header, ProxyError> {
     if bytes.starts_with(V1_START) {
         return v1(bytes);

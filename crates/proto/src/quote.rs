@@ -1,4 +1,4 @@
-//! Go's `%q` for bytes that stand in error texts and logs. Never fails.
+//! Go's `%q`, for bytes in error messages and logs.
 
 use std::fmt::Write;
 

@@ -1,4 +1,5 @@
-//! Several filters at once: a set that is asked "does any match", and a trie that tells whose filters match.
+//! Collections of filters: a set that checks whether any filter matches, and a trie that finds the keys whose filters
+//! match.
 
 use std::sync::Arc;
 
@@ -6,14 +7,14 @@ use crate::index::SubjectIndex;
 use crate::subject::Filter;
 use crate::sublist::{MatchSet, Sublist, Subscriber};
 
-/// From this many filters on a set looks subjects up instead of trying each filter.
+/// From this many filters on, a set uses an index instead of trying each filter.
 const INDEXED_MIN: usize = 12;
 
-/// Filters that are satisfied when any of them is. Empty means no restriction.
+/// A set of filters that matches if any of them does. An empty set matches everything.
 #[derive(Debug, Clone, Default)]
 pub struct FilterSet {
     filters: Vec<Filter>,
-    /// Present where there are many.
+    /// Built for sets of at least `INDEXED_MIN` filters.
     index: Option<Arc<SubjectIndex>>,
 }
 
@@ -55,13 +56,13 @@ impl FilterSet {
         &self.filters
     }
 
-    /// Whether the literal `subject` passes.
+    /// Whether the literal `subject` matches.
     #[must_use]
     pub fn matches(&self, subject: &[u8]) -> bool {
         self.filters.is_empty() || self.first_match(subject).is_some()
     }
 
-    /// The first of the filters that the literal `subject` passes, by its position.
+    /// The position of the first filter that matches the literal `subject`.
     #[must_use]
     pub fn first_match(&self, subject: &[u8]) -> Option<usize> {
         match &self.index {
@@ -93,7 +94,7 @@ impl<K: Copy + Eq + std::hash::Hash> Subscriber for Entry<K> {
     }
 }
 
-/// Many filters to keys: finds the keys a literal subject concerns without looking at the others.
+/// Maps filters to keys, and finds the keys for a literal subject without scanning all filters.
 #[derive(Debug)]
 pub struct FilterTrie<K: Copy + Eq + std::hash::Hash> {
     trie: Sublist<Entry<K>>,
@@ -119,7 +120,7 @@ impl<K: Copy + Eq + std::hash::Hash> FilterTrie<K> {
         debug_assert!(inserted.is_ok(), "a Filter is valid");
     }
 
-    /// Takes `filter` of `key` away.
+    /// Removes `filter` for `key`. Returns whether it was present.
     pub fn remove(&mut self, filter: &Filter, key: K) -> bool {
         self.trie.remove(&Entry {
             filter: filter.as_bytes().into(),

@@ -1,11 +1,11 @@
-//! Entry points for fuzzers: any bytes, no panic, and rules that must agree with each other.
+//! Fuzz target: no input may panic, and the matching functions must agree with each other.
 
 use crate::{collides, is_literal, is_subset, is_valid_subject, matches};
 
-/// Cuts `input` at the first zero byte into two subjects and compares what the rules say of them.
+/// Splits `input` at the first zero byte into two subjects, and cross-checks the matching functions on them.
 ///
 /// # Panics
-/// When two rules disagree: that is the finding.
+/// If two functions disagree.
 pub fn fuzz_one(input: &[u8]) {
     let cut = input.iter().position(|b| *b == 0).unwrap_or(input.len());
     let (a, b) = (&input[..cut], input.get(cut + 1..).unwrap_or_default());

@@ -1,14 +1,14 @@
-//! Many subjects with wildcards in one trie: which of them overlap with another subject, or cover it, is found by tokens,
-//! without comparing pairs. Keeps no order and removes nothing.
+//! An insert-only trie of subjects with wildcards. Finds those that overlap or cover another subject without comparing
+//! all pairs.
 
 use std::collections::HashMap;
 
 use crate::token::{FULL, PARTIAL, SEPARATOR, tokens};
 
-/// Stands for no key.
+/// Marks the absence of a key.
 const NONE: u32 = u32::MAX;
 
-/// Facts about all subjects that begin with the same tokens. Each field holds the lowest key of its kind.
+/// A trie node, for all subjects that begin with the same tokens. Each key field holds the lowest key of its kind.
 #[derive(Debug, Clone)]
 struct Node {
     next: HashMap<Box<[u8]>, u32, foldhash::fast::RandomState>,
@@ -16,7 +16,7 @@ struct Node {
     ends: u32,
     /// Subjects whose next token is `>`.
     full: u32,
-    /// Subjects that go on, those with `>` among them.
+    /// Subjects with more tokens, including those with `>`.
     longer: u32,
 }
 
@@ -31,7 +31,7 @@ impl Default for Node {
     }
 }
 
-/// Subjects by their tokens, each with a key. Questions are answered with the lowest key that fits.
+/// A trie of subjects, each with a key. Queries return the lowest matching key.
 #[derive(Debug, Clone)]
 pub struct SubjectIndex {
     nodes: Vec<Node>,
@@ -93,7 +93,7 @@ impl SubjectIndex {
         let mut open = vec![(0, 0)];
         while let Some((at, depth)) = open.pop() {
             let node: &Node = &self.nodes[at as usize];
-            // Nothing below can be lower.
+            // No key in this subtree is lower.
             if node.ends.min(node.longer) >= lowest {
                 continue;
             }
@@ -116,7 +116,7 @@ impl SubjectIndex {
         known(lowest)
     }
 
-    /// The lowest key, `except` apart, of a subject that matches everything that `subject` matches.
+    /// The lowest key, other than `except`, of a subject that matches everything that `subject` matches.
     #[must_use]
     pub fn covering(&self, subject: &[u8], except: Option<u32>) -> Option<u32> {
         let other = |key: u32| if Some(key) == except { NONE } else { key };
@@ -142,15 +142,15 @@ impl SubjectIndex {
     }
 }
 
-/// Finds overlaps also where many subjects begin with a wildcard: those are compared from their ends.
+/// An overlap index that stays fast for subjects that begin with a wildcard, by matching those from their last token.
 #[derive(Debug, Clone, Default)]
 pub struct Overlaps {
     all: SubjectIndex,
-    /// Subjects with `>`, which have no end.
+    /// Subjects with `>`, which have no fixed length.
     open: SubjectIndex,
-    /// The others backwards, behind the number of their tokens.
+    /// All other subjects, reversed and prefixed with their token count.
     ends: SubjectIndex,
-    /// Whether `ends` and `open` are kept.
+    /// Whether `reversed` and `open_ended` are maintained.
     has_ends: bool,
 }
 
@@ -172,7 +172,7 @@ fn backwards(subject: &[u8]) -> Vec<u8> {
 }
 
 impl Overlaps {
-    /// An empty index to be asked about `subjects`.
+    /// An empty index that will be queried with `subjects`.
     pub fn for_questions<'a>(subjects: impl IntoIterator<Item = &'a [u8]>) -> Self {
         Self {
             has_ends: subjects.into_iter().any(begins_with_wildcard),

@@ -1,6 +1,6 @@
 //! NATS subjects: validation, matching, the routing trie, filters and transforms.
 //!
-//! Sans-IO: no clock, no sockets, randomness is an argument. Subjects are bytes.
+//! Sans-IO: no clock or sockets, and the caller supplies the randomness. Subjects are bytes.
 //!
 //! ```
 //! use natterjack_subject::{Filter, matches, sublist::{Sublist, Subscriber}};

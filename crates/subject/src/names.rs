@@ -1,13 +1,13 @@
-//! Names made from entropy or from other names: NUIDs and name hashes. Entropy is an argument.
+//! Generates NUIDs and name hashes. The caller supplies the randomness.
 
 use sha2::{Digest, Sha256};
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// Characters of a NUID.
+/// Length of a NUID.
 pub const NUID_LEN: usize = 22;
 
-/// Appends `n` random base-62 characters; `random` gives fresh random numbers.
+/// Appends `n` random base-62 characters, drawn from `random`.
 pub fn random_name(n: usize, random: &mut dyn FnMut() -> u64, out: &mut String) {
     let mut left = 0;
     let mut word = 0;
@@ -29,8 +29,8 @@ pub fn nuid(random: &mut dyn FnMut() -> u64) -> String {
     out
 }
 
-/// The first `n` bytes (32 at most) of the SHA-256 of `name`, each as one base-62 character. nats-server names servers,
-/// accounts and consumers on the wire so: `name_hash("$G", 8)` is `szMpdrwD`.
+/// The first `n` bytes (at most 32) of the SHA-256 of `name`, each as one base-62 character. nats-server uses this hash
+/// for servers, accounts and consumers on the wire: `name_hash("$G", 8)` is `szMpdrwD`.
 #[must_use]
 pub fn name_hash(name: &str, n: usize) -> String {
     Sha256::digest(name.as_bytes())

@@ -1,4 +1,4 @@
-//! Checked subjects as types: having one is the proof. Cheap to clone.
+//! Validated subject and filter types, which are cheap to clone.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::matches::matches;
 use crate::token::{is_literal, is_valid_subject};
 
-/// Why a string is no subject.
+/// Why a string is not a valid subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SubjectError {
     /// An empty token, white space, or `>` before the end.
@@ -86,7 +86,7 @@ impl Filter {
         &self.bytes
     }
 
-    /// Its text, with anything that is no UTF-8 replaced.
+    /// The filter as a string, with invalid UTF-8 replaced.
     #[must_use]
     pub fn to_text(&self) -> String {
         String::from_utf8_lossy(&self.bytes).into_owned()
@@ -114,7 +114,7 @@ impl Filter {
         }
     }
 
-    /// The part before the first wildcard token, including its separator. A literal is all prefix.
+    /// The part before the first wildcard token, including its separator; all of a literal filter.
     #[must_use]
     pub fn literal_prefix(&self) -> &[u8] {
         if self.literal {

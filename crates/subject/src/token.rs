@@ -41,7 +41,7 @@ pub fn is_valid_subject(subject: &[u8]) -> bool {
 /// Whether no token of `subject` is a wildcard.
 #[must_use]
 pub fn is_literal(subject: &[u8]) -> bool {
-    // Nearly every subject has neither byte; only then are tokens worth splitting.
+    // Fast path: nearly every subject has neither byte, and need not be split into tokens.
     if !subject.iter().any(|b| matches!(b, b'*' | b'>')) {
         return true;
     }
@@ -54,7 +54,8 @@ pub fn is_valid_literal(subject: &[u8]) -> bool {
     is_valid_subject(subject) && is_literal(subject)
 }
 
-/// Whether a publish to `subject` is well-formed: no empty token and no wildcard token. White space cannot arrive here.
+/// Whether a publish to `subject` is well-formed: no empty token and no wildcard token. White space is not checked,
+/// since the protocol parser splits on it.
 #[must_use]
 pub fn is_valid_publish(subject: &[u8]) -> bool {
     !subject.is_empty() && tokens(subject).all(|t| !t.is_empty() && t != PARTIAL && t != FULL)

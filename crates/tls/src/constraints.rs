@@ -1,4 +1,5 @@
-//! Checks the fields of the certificates in a chain, those of the trusted one included. Verifies no signature.
+//! Checks the constraints of the certificates in a chain, including the trust anchor. Signatures are verified
+//! elsewhere.
 
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
@@ -23,7 +24,7 @@ pub enum Purpose {
     Server,
 }
 
-/// Checks what holds for the peer's certificate and for every intermediate.
+/// The checks common to the peer's certificate and every intermediate.
 pub(crate) fn check_certificate(
     certificate: &X509Certificate<'_>,
     purpose: Purpose,
@@ -55,7 +56,7 @@ pub(crate) fn check_issuers(
         check_certificate(intermediate, purpose, now)?;
         check_issuer(intermediate, &path[..at])?;
     }
-    // Certificates before version 3 have no extensions, so they cannot say that they are authorities.
+    // Certificates before version 3 have no extensions, so they cannot be marked as CAs.
     let is_old = root.version().0 < X509Version::V3.0 && root.extensions().is_empty();
     require(is_old || is_authority(root)?, Refusal::IssuerNotAuthority)?;
     check_extensions(root)?;
@@ -89,7 +90,7 @@ fn check_names(issuer: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> 
     };
     let constraints = issuer.name_constraints().map_err(malformed)?;
     let constraints = constraints.ok_or(CertificateError::BadEncoding)?.value;
-    // x509-parser drops a list that it cannot read, which would lift the constraint.
+    // x509-parser drops a list that it cannot parse, which would silently remove the constraint.
     let lists = [&constraints.permitted_subtrees, &constraints.excluded_subtrees];
     let is_complete = lists.into_iter().flatten().count() == elements(extension.value)?.len();
     require(is_complete, CertificateError::BadEncoding)?;

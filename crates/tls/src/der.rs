@@ -6,9 +6,9 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 /// An element of a DER sequence.
 pub(crate) struct Element<'a> {
-    /// Its content.
+    /// The content, without tag and length.
     pub(crate) data: &'a [u8],
-    /// With tag and length.
+    /// The full encoding, with tag and length.
     pub(crate) encoded: &'a [u8],
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError>
     Ok(certificate)
 }
 
-/// Decodes the value of an attribute in a subject, given its ASN.1 tag and content. `None` if it is no valid string.
+/// Decodes the value of a subject attribute from its ASN.1 tag and content. Returns `None` if it is not a valid string.
 #[must_use]
 pub fn attribute_text(tag: u32, content: &[u8]) -> Option<String> {
     match Tag(tag) {

@@ -1,4 +1,4 @@
-//! Matches a server's certificate with the host that it was reached by. The common name never counts.
+//! Host name verification against a certificate's subject alternative names. The common name is ignored.
 
 use std::net::IpAddr;
 
@@ -16,8 +16,8 @@ fn ends_in_number(host: &str) -> bool {
     !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// The name by which to connect to `host`, if it is a host name or an address. Unlike [`ServerName::try_from`] it takes
-/// names that end in a number, which only [`verify_host`] then matches.
+/// The TLS server name for `host`, if it is a host name or an address. Unlike [`ServerName::try_from`], this accepts
+/// names that end in a number, which only [`verify_host`] can then match.
 #[must_use]
 pub fn server_name(host: &str) -> Option<ServerName<'static>> {
     ServerName::try_from(host.to_owned()).ok().or_else(|| {
@@ -26,7 +26,7 @@ pub fn server_name(host: &str) -> Option<ServerName<'static>> {
     })
 }
 
-/// Whether `host` is `pattern`, whose first label may be a `*` that stands for one label.
+/// Whether `host` matches `pattern`, whose first label may be a `*` that matches one label.
 fn matches(pattern: &str, host: &str) -> bool {
     let host = host.trim_end_matches('.');
     let unpadded = host.strip_suffix(PADDING).filter(|host| ends_in_number(host));
@@ -44,10 +44,10 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// Checks that an alternative name of `certificate` matches `name`.
+/// Checks that a subject alternative name of `certificate` matches `name`.
 ///
 /// # Errors
-/// None does, or the certificate is malformed.
+/// If none matches, or the certificate is malformed.
 pub fn verify_host(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), CertificateError> {
     let certificate = parse(certificate)?;
     let extension = certificate.subject_alternative_name().map_err(malformed)?;

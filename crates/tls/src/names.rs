@@ -52,7 +52,7 @@ fn compare(name: &GeneralName<'_>, base: &GeneralName<'_>, is_excluded: bool) ->
     }
 }
 
-/// The parts of a directory name, regardless of string type, case and spacing.
+/// The RDNs of a directory name, normalized to ignore string type, case and spacing.
 fn normalized(name: &X509Name<'_>) -> Option<Vec<Vec<String>>> {
     let attribute = |attribute: &AttributeTypeAndValue<'_>| {
         let value = attribute.attr_value();
@@ -97,7 +97,7 @@ fn is_domain(name: &str) -> bool {
         .all(|label| !label.is_empty() && label.bytes().all(is_allowed))
 }
 
-/// Whether `domain` is `base` or below it. A `base` that begins with a dot stands only for the domains below it.
+/// Whether `domain` is `base` or a subdomain of it. A `base` that begins with a dot matches only subdomains.
 fn is_within(domain: &str, base: &str) -> bool {
     let (domain, base) = (domain.to_ascii_lowercase(), base.to_ascii_lowercase());
     domain.strip_suffix(&base).is_some_and(|rest| {

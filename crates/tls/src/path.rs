@@ -1,4 +1,5 @@
-//! Searches for a chain of signatures from a peer's certificate to a trusted one. `constraints.rs` judges each chain found.
+//! Path building: searches for a chain of signatures from a peer's certificate to a trusted one. `constraints.rs`
+//! validates each chain found.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -29,7 +30,7 @@ pub(crate) struct Search<'a> {
 #[derive(Default)]
 struct Progress {
     signature_checks: usize,
-    /// Why the first chain with good signatures was refused. Says more than `unverifiable`.
+    /// Why the first chain with valid signatures was rejected. Reported in preference to `unverifiable`.
     refused: Option<CertificateError>,
     /// Why a signature could not be checked.
     unverifiable: Option<CertificateError>,
@@ -90,7 +91,7 @@ impl<'a> Search<'a> {
         };
         match verdict {
             Ok(()) => return true,
-            // Another authority with the same name has issued it.
+            // A different CA with the same name issued the certificate.
             Err(CertificateError::BadSignature) => {}
             Err(error) => drop(progress.unverifiable.get_or_insert(error)),
         }

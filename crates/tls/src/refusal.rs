@@ -1,4 +1,4 @@
-//! Reasons to refuse a certificate, as errors of rustls. Never quotes a certificate's content.
+//! Reasons to reject a certificate, as rustls errors. The messages never quote certificate contents.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub enum Refusal {
     /// An intermediate requires an explicit policy, and the chain has none in common.
     #[error("invalid policies: an issuer requires a policy that the whole chain names, without mappings")]
     Policy,
-    /// The search for a chain was given up.
+    /// Path building exceeded its limit of signature checks.
     #[error("signature check attempts limit reached while verifying certificate chain")]
     TooComplex,
 }

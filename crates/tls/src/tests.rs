@@ -95,7 +95,7 @@ fn text(error: impl Into<CertificateError>) -> String {
     Error::from(error.into()).to_string()
 }
 
-/// The verdict on `shown`, which must be the same for a client and a server.
+/// Verifies the `presented` chain as a client's and as a server's, and asserts that the results agree.
 fn verdict(trusted: &[&Certificate], shown: &[&Certificate]) -> Result<(), String> {
     let verifier = verifier(trusted);
     let shown: Vec<_> = shown.iter().map(|one| one.der.clone()).collect();

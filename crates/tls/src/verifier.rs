@@ -1,4 +1,4 @@
-//! The trusted certificates, as rustls's verifier of clients and servers. Does not check revocation.
+//! The rustls verifier for client and server certificates. Does not check revocation.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
@@ -11,17 +11,17 @@ use crate::der::{parse, require};
 use crate::path::Search;
 use crate::{Refusal, verify_host, verify_tls12_signature, verify_tls13_signature};
 
-/// Verifies clients and servers. A trusted certificate vouches for others only as far as its own fields allow.
+/// Verifies client and server certificates. The constraints of a trusted certificate limit what it may issue.
 #[derive(Debug)]
 pub struct Verifier {
     trusted: Vec<CertificateDer<'static>>,
-    /// One for each of `trusted`, in the same order.
+    /// The subjects of `trusted`, in the same order.
     subjects: Vec<DistinguishedName>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl Verifier {
-    /// Makes a verifier that trusts nobody yet.
+    /// Creates a verifier without trusted certificates.
     #[must_use]
     pub const fn new(provider: &CryptoProvider) -> Self {
         Self {
@@ -31,10 +31,10 @@ impl Verifier {
         }
     }
 
-    /// Trusts `certificate`, which may be an authority's or a single peer's.
+    /// Trusts `certificate`, which may belong to a CA or to a single peer.
     ///
     /// # Errors
-    /// It cannot be parsed.
+    /// If it cannot be parsed.
     pub fn trust(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         let subject = parse(&certificate)?.subject().as_raw().to_vec();
         self.subjects.push(subject.into());
@@ -48,10 +48,10 @@ impl Verifier {
         &self.trusted
     }
 
-    /// Returns a valid chain that begins with `end_entity` and ends with a trusted certificate. Checks no host name.
+    /// Returns a valid chain from `end_entity` to a trusted certificate. Does not check the host name.
     ///
     /// # Errors
-    /// Why there is none.
+    /// The reason why there is no valid chain.
     pub fn chain(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! The table of prefixes, and links between servers.
+//! Tests of the prefix table, and of permissions on links between servers.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn rules(allow: &[&str], deny: &[&str]) -> SubjectRules {
     }
 }
 
-/// Asks about `subject`, or `subject queue`, with the same lists for both directions.
+/// Authorizes `subject`, or `subject queue`, with the same lists for publish and subscribe.
 fn allows(party: Party, lists: &SubjectRules, action: Action, subject: &str) -> bool {
     let permissions = Permissions {
         publish: lists.clone(),

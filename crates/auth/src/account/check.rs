@@ -1,4 +1,4 @@
-//! Checks exports and imports against each other: nats-server's order, rules and texts.
+//! Validates imports against exports, with nats-server's order, rules and error texts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,35 +8,35 @@ use super::export::allowing;
 use super::mapped::{forwarded, reversed, strict, with_places, with_wildcards};
 use super::{Draft, Export, Import, Kind, Linked, Links, ServiceImport, StreamImport};
 
-/// Accounts that a search for cycles follows.
+/// Maximum number of (account, subject) pairs that cycle detection visits.
 const DEPTH_MAX: usize = 1024;
 const INVALID: &str = "sublist: invalid subject";
 
-/// The accounts so far, by name.
+/// The accounts resolved so far, by name.
 type Accounts = BTreeMap<String, Linked>;
 
-/// An import as a search for cycles sees it.
+/// An import, as an edge of the graph that is searched for cycles.
 #[derive(Clone, Copy)]
 struct Step<'a> {
     /// The exporting account.
     account: &'a str,
     /// The subject that may close the cycle.
     reached: &'a str,
-    /// The subject by which the search goes on.
+    /// The subject with which the search continues.
     onward: &'a str,
 }
 
 impl Links {
-    /// Checks what all accounts export and import.
+    /// Validates the exports and imports of all accounts.
     ///
     /// # Errors
-    /// Everything that is wrong, in nats-server's words.
+    /// All errors, with nats-server's texts.
     pub fn check(drafts: &[Draft]) -> Result<Self, Vec<String>> {
         let (links, errors) = Self::gather(drafts);
         if errors.is_empty() { Ok(links) } else { Err(errors) }
     }
 
-    /// As [`Links::check`], but leaves wrong entries out, and gives their errors.
+    /// Like [`Links::check`], but skips invalid entries and returns their errors along with the result.
     #[must_use]
     pub fn gather(drafts: &[Draft]) -> (Self, Vec<String>) {
         let mut errors = Vec::new();
@@ -92,7 +92,7 @@ fn add_export(accounts: &mut Accounts, owner: &str, export: &Export, errors: &mu
     };
     let same = |other: &&mut Export| other.kind == export.kind && other.subject == export.subject;
     match linked.exports.iter_mut().find(same) {
-        // Accounts allowed before stay allowed: writing an export twice does not open it to all.
+        // Keep the accounts allowed earlier: repeating an export must not make it public.
         Some(before) => {
             if known.accounts.is_empty() && known.token_position == 0 {
                 known.token_position = before.token_position;
@@ -130,7 +130,7 @@ fn add_import(accounts: &mut Accounts, owner: &str, import: &Import) -> Result<(
     Ok(())
 }
 
-/// The subject of a stream here.
+/// The subject of a stream import in the importing account.
 fn local(import: &Import) -> Result<String, String> {
     if import.prefix.is_empty() {
         let named = if import.to.is_empty() {
@@ -232,7 +232,7 @@ fn service(accounts: &Accounts, owner: &str, import: &Import) -> Result<ServiceI
     })
 }
 
-/// Follows the imports of `account` that concern `subject`; fails when they lead back to `owner`.
+/// Follows the imports of `account` that overlap `subject`, and fails if they lead back to `owner`.
 fn find_cycle(
     accounts: &Accounts,
     kind: Kind,

@@ -4,20 +4,20 @@ use natterjack_subject::{is_subset, is_valid_subject};
 
 use super::Kind;
 
-/// Answers that a request of another account may get.
+/// The response type of a service export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Responses {
-    /// One.
+    /// A single response.
     #[default]
     Single,
-    /// Any number, as long as they keep coming.
+    /// Any number of responses, as long as they keep coming.
     Stream,
-    /// Any number up to an empty one.
+    /// Any number of responses, ended by an empty message.
     Chunked,
 }
 
 impl Responses {
-    /// The name in monitoring.
+    /// The name shown by monitoring endpoints.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -28,13 +28,13 @@ impl Responses {
     }
 }
 
-/// Where the latency of a service is published, and how often.
+/// Latency tracking of a service export: where results are published, and the sampling rate.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Latency {
     /// Subject of the results, in the exporting account.
     pub subject: String,
-    /// Share of requests that is measured, percent; 0 leaves it to their headers.
+    /// Percentage of requests that are sampled; 0 lets the request headers decide.
     pub sampling: u8,
 }
 
@@ -46,7 +46,7 @@ impl Latency {
     }
 }
 
-/// A subject that an account offers to others.
+/// A subject that an account exports to other accounts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Export {
@@ -56,20 +56,20 @@ pub struct Export {
     pub subject: String,
     /// Accounts that may import it; all if empty.
     pub accounts: Vec<String>,
-    /// Which token of an imported subject must be the importer's name, from 1; 0 is none.
+    /// The token of an imported subject that must be the importer's name, counted from 1; 0 means none.
     pub token_position: usize,
-    /// Answers to a request.
+    /// The response type.
     pub responses: Responses,
-    /// How long answers may take, nanoseconds; 0 is the default.
+    /// Response threshold in nanoseconds; 0 means the default.
     pub threshold_ns: u64,
-    /// Measures how long answers take.
+    /// Latency tracking.
     pub latency: Option<Latency>,
-    /// Whether traces of messages go on in this account.
+    /// Whether message traces continue into this account.
     pub allow_trace: bool,
 }
 
 impl Export {
-    /// A stream for everybody.
+    /// A public stream export.
     #[must_use]
     pub fn stream(subject: &str) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl Export {
         }
     }
 
-    /// A service for everybody.
+    /// A public service export.
     #[must_use]
     pub fn service(subject: &str) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl Export {
         }
     }
 
-    /// Whether the token that names the importer is a wildcard of the subject.
+    /// Whether `token_position`, if set, points at a `*` in the subject.
     pub(super) fn has_valid_position(&self) -> bool {
         let Some(index) = self.token_position.checked_sub(1) else {
             return true;
@@ -95,8 +95,8 @@ impl Export {
         self.subject.split('.').nth(index) == Some("*")
     }
 
-    /// Whether `account` may import `subject`, which this export covers. An import of the export's own subject, wildcards and
-    /// all, names no account.
+    /// Whether `account` may import `subject`, which this export covers. With a token position, importing the export's
+    /// own wildcard subject is refused, because it names no account.
     fn allows(&self, account: &str, subject: &str) -> bool {
         if let Some(index) = self.token_position.checked_sub(1) {
             return *subject != *self.subject && subject.split('.').nth(index) == Some(account);
@@ -105,7 +105,8 @@ impl Export {
     }
 }
 
-/// The export by which `account` may import `subject`: the one of the same subject decides, else any that covers it.
+/// Finds the export that lets `account` import `subject`. An export of exactly that subject decides; otherwise any that
+/// covers it will do.
 pub(super) fn allowing<'a>(
     exports: &'a [Export],
     kind: Kind,

@@ -1,4 +1,4 @@
-//! Imports: the subjects of other accounts under names of one's own.
+//! Imports: subjects of other accounts, optionally under a local name.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use natterjack_subject::transform::Transform;
 use super::mapped::common;
 use super::{Kind, Latency, Responses};
 
-/// An import as it is written.
+/// An import as configured, before validation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Import {
@@ -15,20 +15,20 @@ pub struct Import {
     pub kind: Kind,
     /// The account that exports the subject.
     pub account: String,
-    /// The subject there.
+    /// The subject in the exporting account.
     pub subject: String,
-    /// The subject here, with places such as `$1` for wildcards; the same if empty.
+    /// The subject in the importing account, with placeholders such as `$1` for wildcards; empty means `subject`.
     pub to: String,
-    /// Prefix of the subject in this account.
+    /// Prefix of the subject in the importing account.
     pub prefix: String,
-    /// Whether the service learns who asks.
+    /// Whether the requester's connection info is shared with the service.
     pub share: bool,
-    /// Whether traces of messages go on in this account.
+    /// Whether message traces continue into the importing account.
     pub allow_trace: bool,
 }
 
 impl Import {
-    /// Takes the stream `subject` of `account` as `to`.
+    /// Imports the stream `subject` from `account` as `to`.
     #[must_use]
     pub fn stream(account: &str, subject: &str, to: &str) -> Self {
         Self {
@@ -39,7 +39,7 @@ impl Import {
         }
     }
 
-    /// Uses the service `subject` of `account` by the name `to`.
+    /// Imports the service `subject` from `account` as `to`.
     #[must_use]
     pub fn service(account: &str, subject: &str, to: &str) -> Self {
         Self {
@@ -49,24 +49,25 @@ impl Import {
     }
 }
 
-/// A stream of another account.
+/// A validated stream import.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct StreamImport {
-    /// The account that exports it.
+    /// The exporting account.
     pub account: String,
-    /// Its subject there.
+    /// The subject in the exporting account.
     pub subject: String,
-    /// Its subject here.
+    /// The subject in the importing account.
     pub local: String,
-    /// Whether traces of messages go on in this account.
+    /// Whether message traces continue into the importing account.
     pub allow_trace: bool,
-    /// From there to here and back, where names differ in more than letters.
+    /// Transforms from the exporter's subject to the local one and back, if the subjects differ and have wildcards.
     pub(super) ways: Option<(Transform, Transform)>,
 }
 
 impl StreamImport {
-    /// The exporter's subjects that concern a subscription to `filter` in the importing account.
+    /// Translates a subscription to `filter` in the importing account into a filter in the exporting account. Returns
+    /// `None` if `filter` does not overlap the import.
     #[must_use]
     pub fn wanted(&self, filter: &[u8]) -> Option<Vec<u8>> {
         let part = common(filter, self.local.as_bytes())?;
@@ -77,7 +78,7 @@ impl StreamImport {
         }
     }
 
-    /// The importer's subject of a message that the exporter has on `subject`.
+    /// Translates the exporter's `subject` of a message into the importer's.
     #[must_use]
     pub fn local_subject<'a>(&'a self, subject: &'a [u8]) -> Cow<'a, [u8]> {
         match &self.ways {
@@ -91,35 +92,34 @@ impl StreamImport {
     }
 }
 
-/// A service of another account.
+/// A validated service import.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct ServiceImport {
-    /// The account that exports it.
+    /// The exporting account.
     pub account: String,
-    /// Its subject there.
+    /// The subject in the exporting account.
     pub subject: String,
-    /// Its subject here.
+    /// The subject in the importing account.
     pub local: String,
-    /// The export that allows it.
+    /// The subject of the export that allows this import.
     pub export: String,
-    /// Whether the service learns who asks.
+    /// Whether the requester's connection info is shared with the service.
     pub share: bool,
-    /// Answers to a request.
+    /// The response type.
     pub responses: Responses,
-    /// How long answers may take, nanoseconds; 0 is the default.
+    /// Response threshold in nanoseconds; 0 means the default.
     pub threshold_ns: u64,
-    /// Measures how long answers take.
+    /// Latency tracking.
     pub latency: Option<Latency>,
-    /// Whether traces of messages go on in the exporting account.
+    /// Whether message traces continue into the exporting account.
     pub allow_trace: bool,
-    /// From here to there, where names differ and have wildcards.
+    /// Transform from the local subject to the exporter's, if the subjects differ and have wildcards.
     pub(super) way: Option<Transform>,
 }
 
 impl ServiceImport {
-    /// The service that `account` has on `subject`, under the same name. Any number of answers may come, and the service learns
-    /// who asks.
+    /// Imports the service `subject` of `account` under the same subject, with streamed responses and `share` set.
     #[must_use]
     pub fn open(account: &str, subject: &str) -> Self {
         Self {
@@ -136,7 +136,7 @@ impl ServiceImport {
         }
     }
 
-    /// The exporter's subject of a request that the importer sends on `subject`.
+    /// Translates the importer's `subject` of a request into the exporter's.
     #[must_use]
     pub fn target<'a>(&'a self, subject: &'a [u8]) -> Cow<'a, [u8]> {
         match &self.way {

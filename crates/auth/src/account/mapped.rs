@@ -1,8 +1,8 @@
-//! Subjects with places such as `$1` for wildcards: how importers name the subjects of exporters.
+//! Subject transforms of imports, whose local subjects use placeholders such as `$1` for the exporter's wildcards.
 
 use natterjack_subject::transform::Transform;
 
-/// The wildcard that a token stands for, from 1: `$2` or `{{wildcard(2)}}`.
+/// The number of the wildcard that a placeholder (`$2` or `{{wildcard(2)}}`) refers to, counted from 1.
 fn place(token: &str) -> Option<usize> {
     let digits = token.strip_prefix('$').or_else(|| {
         let call = token.strip_prefix("{{")?.strip_suffix("}}")?.trim();
@@ -16,7 +16,7 @@ fn place(token: &str) -> Option<usize> {
     digits.parse().ok()
 }
 
-/// `subject` with `$1`, `$2`, … instead of its wildcards.
+/// Replaces the `*` wildcards of `subject` with `$1`, `$2`, ….
 pub(super) fn with_places(subject: &str) -> String {
     let mut count = 0;
     replaced(subject, |token| {
@@ -28,7 +28,7 @@ pub(super) fn with_places(subject: &str) -> String {
     })
 }
 
-/// `subject` with wildcards instead of places.
+/// Replaces the placeholders of `subject` with `*`.
 pub(super) fn with_wildcards(subject: &str) -> String {
     replaced(subject, |token| match place(token) {
         Some(_) => "*".to_owned(),
@@ -40,7 +40,7 @@ fn replaced(subject: &str, token: impl FnMut(&str) -> String) -> String {
     subject.split('.').map(token).collect::<Vec<_>>().join(".")
 }
 
-/// A transform that loses nothing: every wildcard of `source` has its place in `destination`.
+/// Builds a reversible transform: `destination` must use every wildcard of `source`.
 pub(super) fn strict(source: &str, destination: &str) -> Result<Transform, String> {
     let destination = with_places(destination);
     let mut used = 0;
@@ -63,7 +63,7 @@ pub(super) fn strict(source: &str, destination: &str) -> Result<Transform, Strin
     Ok(transform)
 }
 
-/// The way back from `local`, which has a place for each wildcard of `subject`.
+/// Builds the inverse transform, from `local` to `subject`. `local` has a placeholder for each wildcard of `subject`.
 pub(super) fn reversed(subject: &str, local: &str) -> Option<Transform> {
     let local = with_places(local);
     let places: Vec<usize> = local.split('.').filter_map(place).collect();
@@ -79,8 +79,8 @@ pub(super) fn reversed(subject: &str, local: &str) -> Option<Transform> {
     Transform::new(&with_wildcards(&local), &destination).ok()
 }
 
-/// From the subject that a requester uses to that of the service. As nats-server has it, the places in `local` are put
-/// in order into the wildcards of `subject`.
+/// Builds the transform from the requester's subject to the service's. As in nats-server, the placeholders of `local`
+/// are substituted for the wildcards of `subject` in order.
 pub(super) fn forwarded(subject: &str, local: &str) -> Option<Transform> {
     let local = with_places(local);
     let mut places = local.split('.').filter_map(place);
@@ -91,7 +91,7 @@ pub(super) fn forwarded(subject: &str, local: &str) -> Option<Transform> {
     Transform::new(&with_wildcards(&local), &destination).ok()
 }
 
-/// The filter of exactly what both filters match.
+/// The filter that matches exactly the subjects that both filters match.
 pub(super) fn common(a: &[u8], b: &[u8]) -> Option<Vec<u8>> {
     let mut tokens: Vec<&[u8]> = Vec::new();
     let (mut left, mut right) = (natterjack_subject::tokens(a), natterjack_subject::tokens(b));
@@ -152,7 +152,7 @@ mod tests {
         let local = there.apply(b"t.a.b.c", &mut random).unwrap();
         assert_eq!(local, b"u.b.c.a");
         assert_eq!(back.apply(&local, &mut random).unwrap(), b"t.a.b.c");
-        // nats-server has it otherwise for services.
+        // For services, nats-server applies the placeholders in the opposite direction.
         let service = forwarded("m.*.*.*", "mm.$2.$3.$1").unwrap();
         assert_eq!(service.apply(b"mm.a.b.c", &mut random).unwrap(), b"m.b.c.a");
     }

@@ -1,5 +1,5 @@
-//! Imports and exports: which subjects accounts offer each other, and which they take. Checks a configuration by nats-server's
-//! rules and in its words; says what a subject becomes on its way from one account to another.
+//! Imports and exports between accounts. Validates them with nats-server's rules and error texts, and translates
+//! subjects from one account to another.
 //!
 //! ```
 //! use natterjack_auth::account::{Draft, Export, Import, Links};
@@ -24,18 +24,18 @@ use std::collections::BTreeMap;
 pub use export::{Export, Latency, Responses};
 pub use import::{Import, ServiceImport, StreamImport};
 
-/// Whether a subject carries messages to listeners or requests to a service.
+/// Whether an export or import is a stream or a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Kind {
     /// Messages for all subscribers.
     #[default]
     Stream,
-    /// Requests, whose answers find their way back.
+    /// Requests, whose responses are routed back to the requester.
     Service,
 }
 
 impl Kind {
-    /// The name in texts.
+    /// The name used in error messages.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -45,20 +45,20 @@ impl Kind {
     }
 }
 
-/// Exports and imports of one account as they are written.
+/// The exports and imports of one account as configured, before validation.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Draft {
     /// Name of the account.
     pub account: String,
-    /// Subjects it offers.
+    /// Its exports.
     pub exports: Vec<Export>,
-    /// Subjects it takes.
+    /// Its imports.
     pub imports: Vec<Import>,
 }
 
 impl Draft {
-    /// An account that shares nothing.
+    /// An account without exports or imports.
     #[must_use]
     pub fn new(account: &str) -> Self {
         Self {
@@ -68,19 +68,19 @@ impl Draft {
     }
 }
 
-/// Exports and imports of one account.
+/// The validated exports and imports of one account.
 #[derive(Debug, Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Linked {
-    /// Subjects it offers.
+    /// Its exports.
     pub exports: Vec<Export>,
-    /// Streams it takes.
+    /// Its stream imports.
     pub streams: Vec<StreamImport>,
-    /// Services it uses.
+    /// Its service imports.
     pub services: Vec<ServiceImport>,
 }
 
-/// Exports and imports of all accounts of a server. Having one is the proof that an export allows each import.
+/// The validated exports and imports of all accounts of a server. Every import in it is allowed by an export.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Links {
     accounts: BTreeMap<String, Linked>,

@@ -1,4 +1,4 @@
-//! Tests of the imports that accounts may have, and of how subjects are mapped on the way.
+//! Tests of import validation, and of subject translation between accounts.
 
 use std::slice::from_ref;
 
@@ -22,7 +22,7 @@ fn allowed(export: &Export, accounts: &[&str], token_position: usize) -> Export 
     }
 }
 
-/// `natterjack-config` holds all texts to those of nats-server.
+/// The tests of `natterjack-config` compare all error texts with nats-server's.
 #[test]
 fn only_exports_allow_imports() {
     let (x, some) = (Export::stream("x"), Export::service("x.*"));
@@ -37,7 +37,7 @@ fn only_exports_allow_imports() {
     denied(from_ref(&x), request("x"), unauthorized);
     denied(from_ref(&x), stream("x.y", ""), unauthorized);
     denied(&[allowed(&x, &["C"], 0)], stream("x", ""), unauthorized);
-    // Writing the export twice does not open it to all.
+    // Repeating the export must not make it public.
     denied(
         &[allowed(&x, &["C"], 0), x.clone()],
         stream("x", ""),
@@ -137,8 +137,8 @@ fn literal() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// By an import, a message of the exporter reaches a subscription of the importer exactly when the importer's subject of it
-    /// matches, and only when an export covers it.
+    /// An exporter's message reaches an importer's subscription exactly when its translated subject matches, and only
+    /// if an export covers it.
     #[test]
     fn imports_carry_what_exports_allow(
         exports in proptest::collection::vec((subject(), any::<bool>()), 0..4),

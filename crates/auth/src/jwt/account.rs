@@ -1,4 +1,4 @@
-//! Claims of an account's token.
+//! Claims of an account JWT.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,28 +12,28 @@ use super::token::Body;
 use super::user::UserClaims;
 use crate::account::{Kind, Responses};
 
-/// Streams that an account may have; -1 is unlimited.
+/// JetStream limits of an account; -1 is unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct JetStreamLimits {
-    /// Memory, bytes; 0 is none.
+    /// Memory storage in bytes; 0 allows none.
     #[serde(rename = "mem_storage")]
     pub memory: i64,
-    /// Disk, bytes; 0 is none.
+    /// Disk storage in bytes; 0 allows none.
     #[serde(rename = "disk_storage")]
     pub disk: i64,
-    /// Streams.
+    /// Maximum number of streams.
     pub streams: i64,
-    /// Consumers.
+    /// Maximum number of consumers.
     #[serde(rename = "consumer")]
     pub consumers: i64,
-    /// Unacknowledged messages of a consumer; 0 is unlimited.
+    /// Maximum unacknowledged messages per consumer; 0 is unlimited.
     pub max_ack_pending: i64,
-    /// Bytes of one memory stream; 0 is unlimited.
+    /// Maximum bytes per memory stream; 0 is unlimited.
     #[serde(rename = "mem_max_stream_bytes")]
     pub memory_max_stream: i64,
-    /// Bytes of one file stream; 0 is unlimited.
+    /// Maximum bytes per file stream; 0 is unlimited.
     #[serde(rename = "disk_max_stream_bytes")]
     pub disk_max_stream: i64,
     /// Streams must set `max_bytes`.
@@ -41,7 +41,7 @@ pub struct JetStreamLimits {
 }
 
 impl JetStreamLimits {
-    /// Whether they leave any room.
+    /// Whether the limits allow any storage, which enables JetStream.
     #[must_use]
     pub const fn is_on(&self) -> bool {
         self.memory != 0 || self.disk != 0
@@ -53,50 +53,50 @@ impl JetStreamLimits {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Subscriptions of a connection.
+    /// Maximum subscriptions per connection.
     #[serde(rename = "subs")]
     pub subscriptions: i64,
-    /// Headers plus payload of a message, bytes.
+    /// Maximum size of a message's headers and payload, in bytes.
     pub payload: i64,
     /// Not enforced.
     pub data: i64,
-    /// Imports.
+    /// Maximum number of imports.
     pub imports: i64,
-    /// Exports.
+    /// Maximum number of exports.
     pub exports: i64,
     /// Whether exports may have wildcards.
     pub wildcards: bool,
-    /// Whether users must sign.
+    /// Whether bearer tokens are refused, so that users must sign the nonce.
     pub disallow_bearer: bool,
-    /// Connections at a time.
+    /// Maximum concurrent connections.
     #[serde(rename = "conn")]
     pub connections: i64,
-    /// Leaf nodes at a time.
+    /// Maximum concurrent leaf node connections.
     #[serde(rename = "leaf")]
     pub leaf_nodes: i64,
-    /// Streams, all together.
+    /// JetStream limits for the account as a whole.
     #[serde(flatten)]
     pub jetstream: JetStreamLimits,
-    /// Streams by their number of copies, such as `R3`.
+    /// JetStream limits per replication tier, such as `R3`.
     #[serde(rename = "tiered_limits")]
     pub tiers: BTreeMap<String, JetStreamLimits>,
 }
 
-/// A signing key with a template: its users have the template's rights.
+/// A scoped signing key. Users that it issues get their permissions and limits from its template.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Scope {
-    /// The key.
+    /// The public signing key.
     pub key: String,
-    /// Name of the kind.
+    /// The role name.
     pub role: String,
-    /// Rights of these users.
+    /// Permissions and limits of the users that this key issues.
     #[serde(deserialize_with = "template")]
     pub template: UserClaims,
 }
 
-/// A subject offered to other accounts.
+/// An export in an account JWT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -106,24 +106,24 @@ pub struct ExportClaims {
     /// Stream or service.
     #[serde(rename = "type", deserialize_with = "kind")]
     pub kind: Option<Kind>,
-    /// Whether importers need a token of the exporter.
+    /// Whether importers need an activation token.
     #[serde(rename = "token_req")]
     pub needs_token: bool,
-    /// Importers whose tokens are revoked if issued up to a second; `*` is all.
+    /// Activation tokens issued at or before a Unix time are revoked, by importer; `*` means all importers.
     pub revocations: BTreeMap<String, i64>,
-    /// Answers to a request.
+    /// The response type.
     #[serde(rename = "response_type", deserialize_with = "responses")]
     pub responses: Option<Responses>,
-    /// How long answers may take, nanoseconds; 0 is the default.
+    /// Response threshold in nanoseconds; 0 means the default.
     #[serde(rename = "response_threshold")]
     pub threshold_ns: i64,
-    /// Measures how long answers take.
+    /// Latency tracking.
     #[serde(rename = "service_latency")]
     pub latency: Option<LatencyClaims>,
-    /// Which token of an imported subject must be the importer's key, from 1; 0 is none.
+    /// The token of an imported subject that must be the importer's key, counted from 1; 0 means none.
     #[serde(rename = "account_token_position")]
     pub token_position: usize,
-    /// Whether traces of messages go on in this account.
+    /// Whether message traces continue into this account.
     pub allow_trace: bool,
     /// Free text.
     pub description: String,
@@ -131,39 +131,39 @@ pub struct ExportClaims {
     pub info_url: String,
 }
 
-/// Where the latency of a service is published.
+/// Latency tracking of a service export.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct LatencyClaims {
-    /// Share of requests that is measured, percent; 0 leaves it to their headers.
+    /// Percentage of requests that are sampled; 0 lets the request headers decide.
     #[serde(deserialize_with = "sampling")]
     pub sampling: u8,
     /// Subject of the results.
     pub results: String,
 }
 
-/// A subject taken from another account.
+/// An import in an account JWT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ImportClaims {
-    /// The subject there; for a service with `to` the one here.
+    /// The subject in the exporting account. For a service with `to` set, the local subject instead.
     pub subject: String,
     /// The exporting account.
     pub account: String,
-    /// The exporter's permission.
+    /// The activation token.
     pub token: String,
-    /// For a stream the prefix here, for a service the subject there. Replaced by `local_subject`.
+    /// For a stream, the local prefix; for a service, the exporter's subject. Superseded by `local_subject`.
     pub to: String,
-    /// The subject here.
+    /// The subject in the importing account.
     pub local_subject: String,
     /// Stream or service.
     #[serde(rename = "type", deserialize_with = "kind")]
     pub kind: Option<Kind>,
-    /// Whether the service learns who asks.
+    /// Whether the requester's connection info is shared with the service.
     pub share: bool,
-    /// Whether traces of messages go on in this account.
+    /// Whether message traces continue into this account.
     pub allow_trace: bool,
 }
 
@@ -178,16 +178,16 @@ impl ImportClaims {
     }
 }
 
-/// A subject that messages are mapped to.
+/// A destination of a subject mapping.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct WeightedSubject {
     /// The subject.
     pub subject: String,
-    /// Share of messages, percent; 0 is all.
+    /// Percentage of messages; 0 means 100.
     pub weight: u8,
-    /// The cluster in which it counts; empty is any.
+    /// The cluster in which this destination applies; empty means any.
     pub cluster: String,
 }
 
@@ -204,46 +204,46 @@ impl WeightedSubject {
 pub struct TraceClaims {
     /// The subject.
     pub dest: String,
-    /// Share of these messages, percent; 0 is all.
+    /// Percentage of these messages that are traced; 0 means 100.
     pub sampling: i64,
 }
 
-/// Service that decides about logins instead of the server.
+/// The auth callout settings of an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct CalloutClaims {
-    /// Users about whom the server decides, among them the service; without any there is no service.
+    /// Users that bypass the callout, including the service itself. Empty disables the callout.
     pub auth_users: Vec<String>,
-    /// Other accounts that the service may put users into; `*` is all.
+    /// Other accounts that the service may place users in; `*` means all.
     pub allowed_accounts: Vec<String>,
     /// The service's public curve key, if requests to it are encrypted.
     pub xkey: String,
 }
 
-/// Claims of an account beside the common ones.
+/// The account-specific claims of an account JWT.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct AccountClaims {
-    /// Subjects it takes.
+    /// The account's imports.
     pub imports: Vec<ImportClaims>,
-    /// Subjects it offers.
+    /// The account's exports.
     pub exports: Vec<ExportClaims>,
     /// Limits that the operator sets.
     pub limits: Limits,
-    /// Other keys that may issue users, some only of one kind.
+    /// Signing keys that may issue users, each with its scope if it has one.
     #[serde(deserialize_with = "signing_keys")]
     pub signing_keys: BTreeMap<String, Option<Arc<Scope>>>,
-    /// Users whose tokens are revoked if issued up to a second; `*` is all.
+    /// User JWTs issued at or before a Unix time are revoked, by user key; `*` means all users.
     pub revocations: BTreeMap<String, i64>,
-    /// Permissions of users whose tokens have none.
+    /// Permissions of users whose JWTs have none.
     pub default_permissions: RuleClaims,
-    /// Subjects that messages are mapped to.
+    /// Subject mappings, by source subject.
     pub mappings: BTreeMap<String, Vec<WeightedSubject>>,
-    /// Where messages are traced to.
+    /// The destination of message traces.
     pub trace: Option<TraceClaims>,
-    /// Service that decides about logins.
+    /// The auth callout settings.
     #[serde(rename = "authorization")]
     pub callout: CalloutClaims,
     /// Free text.
@@ -259,13 +259,13 @@ impl Body for AccountClaims {
     const ISSUERS: &'static str = "AO";
 }
 
-/// Whether `revocations` revoke a token that `subject` got at the second `issued_s`; `*` stands for everybody.
+/// Whether `revocations` cover a JWT issued to `subject` at `issued_s`. The key `*` matches every subject.
 pub(super) fn is_revoked(revocations: &BTreeMap<String, i64>, subject: &str, issued_s: i64) -> bool {
     let mut until = ["*", subject].into_iter().filter_map(|key| revocations.get(key));
     until.any(|until| *until >= issued_s)
 }
 
-/// A permission to import a subject.
+/// The claims of an activation token, which permits an import.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub(super) struct Activation {
@@ -300,7 +300,7 @@ fn responses<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Responses>, D:
     }
 }
 
-/// Percent, or `headers`.
+/// Deserializes a percentage, or `headers` as 0.
 fn sampling<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
     match Value::deserialize(from)? {
         Value::String(text) if text.eq_ignore_ascii_case("headers") => Ok(0),
@@ -312,7 +312,7 @@ fn sampling<'de, D: Deserializer<'de>>(from: D) -> Result<u8, D::Error> {
     }
 }
 
-/// Rights of a kind of users, which are unlimited where nothing is said.
+/// Deserializes a scope's template. Omitted limits are unlimited.
 fn template<'de, D: Deserializer<'de>>(from: D) -> Result<UserClaims, D::Error> {
     let mut map = Map::deserialize(from)?;
     for name in ["subs", "data", "payload"] {
@@ -321,7 +321,7 @@ fn template<'de, D: Deserializer<'de>>(from: D) -> Result<UserClaims, D::Error> 
     serde_json::from_value(map.into()).map_err(D::Error::custom)
 }
 
-/// Keys by themselves, and those with a template.
+/// Deserializes a list of plain and scoped signing keys.
 fn signing_keys<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<BTreeMap<String, Option<Arc<Scope>>>, D::Error> {

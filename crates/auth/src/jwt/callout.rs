@@ -1,5 +1,9 @@
-//! Auth callout: a service decides who a client is. Makes the server's request to it and judges the answer, by nats-server's rules
-//! and in its words. Sends nothing, and waits for nothing.
+//! Auth callout: an external service authenticates clients. This module builds the request and verifies the response,
+//! with nats-server's rules and error texts. It does no I/O.
+//!
+//! Each [`Exchange`] generates a random user nkey. Both the response and the user JWT inside it must have that key as
+//! their subject, so a response cannot be replayed for another login. The response must name this server as its
+//! audience, and must be signed by the service's issuer or encrypted with the service's curve key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,42 +24,41 @@ use crate::{Identity, Permissions, Rule, User};
 
 /// Subject of the requests, in the service's account.
 pub const SUBJECT: &str = "$SYS.REQ.USER.AUTH";
-/// Header with the server's public curve key, where the request is sealed.
+/// Header that carries the server's public curve key if the request is encrypted.
 pub const XKEY_HEADER: &str = "Nats-Server-Xkey";
 /// Audience of the requests.
 const AUDIENCE: &str = "nats-authorization-request";
 
-/// A service that the configuration names.
+/// The auth callout settings from the configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Callout {
-    /// Public key `A…` that signs its answers.
+    /// Public key (`A…`) that signs the responses.
     pub issuer: String,
-    /// Account in which it listens.
+    /// The account in which the service subscribes.
     pub account: String,
-    /// Users, by name or key, about whom the configuration decides. The service is one of them.
+    /// Users, by name or nkey, that bypass the callout. The service is one of them.
     pub auth_users: BTreeSet<String>,
     /// The service's public curve key, if requests to it are encrypted.
     pub xkey: Option<String>,
-    /// Accounts about whose users it decides; none is all.
+    /// Accounts whose users go through the callout; empty means all.
     pub allowed_accounts: BTreeSet<String>,
 }
 
-/// The party that decides about a login.
+/// Who authenticates a login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Decider {
-    /// The configuration.
+    /// The configured users.
     Directory,
-    /// The service.
+    /// The callout service.
     Service,
-    /// The configuration may let the client in; else the service decides.
+    /// The configured users first, and the callout service if that fails.
     DirectoryFirst,
 }
 
 impl Callout {
-    /// The party that decides about a client that claims to be `user`; `None` stands for a user that the configuration does not
-    /// know.
+    /// Returns who authenticates a client that claims to be `user`. `None` is a user that is not configured.
     #[must_use]
     pub fn decider(&self, user: Option<&User>) -> Decider {
         let Some(user) = user else {
@@ -71,8 +74,8 @@ impl Callout {
         }
     }
 
-    /// `identity` without the right to ask the service, where it belongs to the service's account. As in nats-server that
-    /// account keeps the right where the service decides about other accounts only.
+    /// Denies `identity` publishing callout requests, if it is in the service's account. As in nats-server, nothing is
+    /// denied if `allowed_accounts` lists only other accounts.
     #[must_use]
     pub fn kept_from_asking(&self, mut identity: Identity) -> Identity {
         let decides = self.allowed_accounts.is_empty() || self.allowed_accounts.contains(&self.account);
@@ -83,7 +86,7 @@ impl Callout {
     }
 }
 
-/// `permissions` without the right to ask the service, which only servers have.
+/// Returns `permissions` with publishing callout requests denied. Only servers may send those.
 #[must_use]
 pub fn without_asking(permissions: Option<&Permissions>) -> Permissions {
     let mut permissions = permissions.cloned().unwrap_or_default();
@@ -91,7 +94,8 @@ pub fn without_asking(permissions: Option<&Permissions>) -> Permissions {
     permissions
 }
 
-/// `permissions` without access to the requests and answers of the service, which hold other users' credentials.
+/// Returns `permissions` with all access to callout requests and responses denied. They contain other users'
+/// credentials.
 pub(crate) fn without_overhearing(permissions: Option<&Permissions>) -> Permissions {
     let mut permissions = permissions.cloned().unwrap_or_default();
     for rules in [&mut permissions.publish, &mut permissions.subscribe] {
@@ -102,17 +106,17 @@ pub(crate) fn without_overhearing(permissions: Option<&Permissions>) -> Permissi
     permissions
 }
 
-/// The service that decides.
+/// An auth callout service.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Service {
-    /// That of the configuration.
+    /// The service from the configuration file.
     Configured(Arc<Callout>),
-    /// The service of an account whose operator is trusted.
+    /// The service from an account JWT, in operator mode.
     OfAccount(Arc<Tenant>),
 }
 
 impl Service {
-    /// The account in which it listens.
+    /// The account in which the service subscribes.
     #[must_use]
     pub fn account(&self) -> &str {
         match self {
@@ -121,7 +125,7 @@ impl Service {
         }
     }
 
-    /// The account or key that the answers must come from.
+    /// The account or key that must issue the responses.
     fn issuer(&self) -> &str {
         match self {
             Self::Configured(callout) => &callout.issuer,
@@ -137,7 +141,7 @@ impl Service {
         .filter(|key| !key.is_empty())
     }
 
-    /// Whether `key` signs its answers.
+    /// Whether `key` may sign the service's responses.
     fn has_signer(&self, key: &str) -> bool {
         match self {
             Self::Configured(callout) => callout.issuer == key,
@@ -145,7 +149,7 @@ impl Service {
         }
     }
 
-    /// Whether it may put users into `account`, which is another one.
+    /// Whether the service may place users in `account`, which is not its own.
     fn may_use(&self, account: &str) -> bool {
         match self {
             Self::Configured(_) => false,
@@ -157,43 +161,43 @@ impl Service {
     }
 }
 
-/// An account that a client may be put into.
+/// The account that a callout places a client in.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Home {
     /// Permissions of users that have none of their own.
     pub default_permissions: Option<Arc<Permissions>>,
-    /// Its claims, where it came by token.
+    /// The account's JWT, in operator mode.
     pub tenant: Option<Arc<Tenant>>,
 }
 
-/// The service's answer for a client that may come in.
+/// A verified callout response that accepts the client.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Approval {
-    /// Account and permissions; the user only where the service has named one.
+    /// Account and permissions. The user is set only if the service named one.
     pub identity: Identity,
-    /// The signing key that issued the client's new token, or else its account.
+    /// The signing key that issued the client's new JWT, or else its account.
     pub issuer: String,
-    /// Time at which the client has to leave.
+    /// When the connection expires.
     pub expires: Option<Expiry>,
-    /// The service that was asked.
+    /// The service that responded.
     service: Service,
-    /// The client's account at the time of the answer.
+    /// The state of the client's account when the response was verified.
     home: Home,
     /// The JWT that the service issued, to check it again when the account changes.
     token: Box<Claims<UserClaims>>,
-    /// End of the time of day in which the client may be connected; 0 without one.
+    /// Unix time at which the client's connect time window ends; 0 if it has none.
     until_s: i64,
 }
 
 impl Approval {
-    /// Whether it still counts where `service` decides and the client's account is `home` now.
+    /// Whether neither the callout `service` nor the client's account, `target`, has changed since this approval.
     #[must_use]
     pub fn stands(&self, service: &Service, home: Option<&Home>) -> bool {
         self.service == *service && home == Some(&self.home)
     }
 
-    /// Checks the issued JWT against `service` and the client's account, `home`, as they are now.
+    /// Revalidates the issued JWT against the current `service` and the client's current account, `target`.
     pub(crate) fn renewed(
         &self,
         service: &Service,
@@ -216,7 +220,7 @@ impl Approval {
         Ok(renewed)
     }
 
-    /// Sets permissions and expiry from the JWT's `own` permissions and the account.
+    /// Sets the permissions and the expiry from the JWT's `own` permissions and the account.
     fn grant(&mut self, own: Option<Permissions>) {
         let home = &self.home;
         self.identity.permissions = own.map(Arc::new).or_else(|| home.default_permissions.clone());
@@ -233,7 +237,7 @@ impl Approval {
     }
 }
 
-/// The rights of `user` in `account`, which is `home`: its own, or those of its signing key's template.
+/// Validates `user` against its account and returns its permissions and limits: its own, or its signing key's template.
 fn rights(
     user: &Claims<UserClaims>,
     account: &str,
@@ -259,16 +263,16 @@ fn rights(
     Ok(rights)
 }
 
-/// A request as it is sent.
+/// An encoded callout request.
 #[derive(Debug)]
 pub struct Request {
-    /// The server's public curve key for [`XKEY_HEADER`], where the text is sealed.
+    /// The server's public curve key for [`XKEY_HEADER`], if the body is encrypted.
     pub xkey: Option<String>,
-    /// The text.
+    /// The request JWT, possibly encrypted.
     pub body: Vec<u8>,
 }
 
-/// The answer of a service.
+/// The claims of a callout response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Response {
@@ -282,15 +286,16 @@ impl Body for Response {
     const ISSUERS: &'static str = "A";
 }
 
-/// A question about one client.
+/// One callout request and its response, for one client.
 #[derive(Debug)]
 pub struct Question {
     service: Service,
-    /// Public key that stands for the client in request and answer, so that no answer serves twice.
+    /// A random user key that identifies the client in the request and the response, so that responses cannot be
+    /// replayed.
     user: String,
 }
 
-/// `text` with a capital letter.
+/// Capitalizes the first letter of `text`.
 fn sentence(text: &str) -> String {
     let mut letters = text.chars();
     letters
@@ -299,10 +304,10 @@ fn sentence(text: &str) -> String {
 }
 
 impl Question {
-    /// Prepares to ask `service`, with random bytes.
+    /// Starts an exchange with `service`, deriving the one-time user key from `entropy`.
     ///
     /// # Errors
-    /// When the library refuses the entropy.
+    /// If `nkeys` rejects the entropy.
     pub fn new(service: Service, entropy: [u8; 32]) -> Result<Self, nkeys::error::Error> {
         Ok(Self {
             service,
@@ -310,17 +315,17 @@ impl Question {
         })
     }
 
-    /// The service that it is for.
+    /// The service being called.
     #[must_use]
     pub const fn service(&self) -> &Service {
         &self.service
     }
 
-    /// The request. `about` has `server_id`, `client_info`, `connect_opts` and, with TLS, `client_tls`; `now_s` and `expires_s` are
-    /// seconds since 1970, `entropy` is used where the request is sealed.
+    /// Builds the request. `fields` has `server_id`, `client_info`, `connect_opts` and, with TLS, `client_tls`. `now_s`
+    /// and `expires_s` are Unix times. `entropy` is the nonce if the request is encrypted.
     ///
     /// # Errors
-    /// When the keys refuse to sign or seal.
+    /// If signing or encryption fails.
     pub fn request(
         &self,
         keys: &ServerKeys,
@@ -347,10 +352,11 @@ impl Question {
         Ok(Request { xkey, body })
     }
 
-    /// Checks the service's `answer`. Uses only the address and connection type of `client`; `find` looks up accounts.
+    /// Verifies the service's response. Uses only the address, connection type and proxy status of `client`; `find`
+    /// looks up accounts.
     ///
     /// # Errors
-    /// Why the client may not come in, for the log.
+    /// The reason for refusing the client, for the log.
     pub fn judge(
         &self,
         keys: &ServerKeys,
@@ -412,7 +418,7 @@ impl Question {
         Ok(approval)
     }
 
-    /// The client's new token in `answer`.
+    /// Decrypts and validates a response, and returns the user JWT in it.
     fn open(&self, keys: &ServerKeys, answer: &[u8], now: &Moment<'_>) -> Result<String, String> {
         let account = self.service.account();
         if answer.is_empty() {
@@ -420,7 +426,7 @@ impl Question {
                 "Auth callout violation: \"no reason supplied\" on account {account:?}"
             ));
         }
-        // The service may answer without encryption although the server has encrypted its request.
+        // The response may be unencrypted even though the request was encrypted.
         let sealer = self.service.xkey().filter(|_| !answer.starts_with(b"eyJ"));
         let opened = sealer.map(|from| keys.open(answer, from)).transpose();
         let opened = opened.map_err(|error| {
@@ -438,7 +444,7 @@ impl Question {
         if response.audience != keys.id() {
             return fail("Auth callout violation: auth callout response is not for server");
         }
-        // Only the owner of that key could have encrypted it.
+        // An encrypted response needs no issuer check: only the owner of the curve key could have produced it.
         if opened.is_none() {
             let named = &response.body.issuer_account;
             if matches!(self.service, Service::OfAccount(_)) && !named.is_empty() && named != account {
@@ -459,7 +465,7 @@ impl Question {
         Ok(response.body.jwt)
     }
 
-    /// The account that `user` is put into.
+    /// Resolves the account that `user` is placed in.
     fn home(
         &self,
         user: &Claims<UserClaims>,
@@ -495,7 +501,7 @@ impl Question {
     }
 }
 
-/// Finds the first impossible claim in `response`.
+/// Returns the first validation error of `response`.
 fn issue(response: &Claims<Response>) -> Option<&'static str> {
     let (jwt, error) = (&response.body.jwt, &response.body.error);
     let named = &response.body.issuer_account;

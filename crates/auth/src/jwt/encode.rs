@@ -1,4 +1,4 @@
-//! Makes tokens. The time is among the claims that come in.
+//! Encodes and signs JWTs. The caller supplies any timestamps in the claims.
 
 use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
 use nkeys::KeyPair;
@@ -7,7 +7,7 @@ use sha2::{Digest as _, Sha512_256};
 
 const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
 
-/// Signs `claims`, to which it adds the issuer and an id.
+/// Adds the issuer (`iss`) and an ID (`jti`) to `claims`, and signs them.
 ///
 /// ```
 /// use natterjack_auth::jwt::{encode, decode_any};
@@ -19,7 +19,7 @@ const HEADER: &str = r#"{"typ":"JWT","alg":"ed25519-nkey"}"#;
 /// ```
 ///
 /// # Errors
-/// `signer` is only a public key.
+/// If `signer` has no private key.
 pub fn encode(signer: &KeyPair, mut claims: Map<String, Value>) -> Result<String, nkeys::error::Error> {
     claims.insert("iss".into(), signer.public_key().into());
     let unnamed = Value::Object(claims.clone()).to_string();

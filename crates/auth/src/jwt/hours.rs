@@ -1,10 +1,10 @@
-//! Hours of the day in which a user may be connected.
+//! Connect times: the daily time ranges in which a user may be connected.
 
 use super::user::Hours;
 
 const DAY_S: u32 = 24 * 60 * 60;
 
-/// The second of the day that `HH:MM:SS` names.
+/// Parses `HH:MM:SS` into seconds since midnight.
 fn second(text: &str) -> Option<u32> {
     let mut parts = text.split(':');
     let mut next = |most: u32, digits_min: usize| -> Option<u32> {
@@ -20,7 +20,7 @@ fn second(text: &str) -> Option<u32> {
         .then_some(hour * 3600 + minute * 60 + second)
 }
 
-/// Whether a range says two times.
+/// Checks that both ends of a range are valid times.
 pub(super) fn check(hours: &Hours) -> Result<(), String> {
     for (name, text) in [("start", &hours.start), ("end", &hours.end)] {
         if second(text).is_none() {
@@ -30,14 +30,14 @@ pub(super) fn check(hours: &Hours) -> Result<(), String> {
     Ok(())
 }
 
-/// Seconds that are left at the second `now` of a day in the range that lasts longest.
+/// Returns the seconds left in the longest-lasting range that contains `now`, given in seconds since midnight.
 pub(super) fn left(ranges: &[Hours], now: u32) -> Option<u32> {
     let left = ranges.iter().filter_map(|range| {
         let (start, end) = (second(&range.start)?, second(&range.end)?);
         if start <= end {
             return (start <= now && now < end).then(|| end - now);
         }
-        // It ends on the next day.
+        // The range crosses midnight.
         if now < end {
             Some(end - now)
         } else {

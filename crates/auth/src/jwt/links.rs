@@ -1,4 +1,5 @@
-//! Exports and imports of accounts that come by token. An import that does not count is left out, and said; the account stays.
+//! Exports and imports from account JWTs. An import that is not allowed is skipped and reported; its account stays
+//! usable.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +10,19 @@ use super::token::{Claims, decode};
 use super::trust::{Tenant, Trust};
 use crate::account::{Draft, Export, Import, Kind, Latency, Responses};
 
-/// Exports and imports of all accounts as they are asked for.
+/// The exports and imports of all accounts, ready for [`Links`](crate::account::Links).
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Drafts {
     /// One for each account.
     pub drafts: Vec<Draft>,
-    /// Imports that do not count, as lines for the log.
+    /// A log line for each skipped import.
     pub refused: Vec<String>,
-    /// The next second in which an exporter's permission ends.
+    /// Unix time at which the next activation token expires.
     pub changes_s: Option<i64>,
 }
 
-/// The subject of a private export, and the second in which the activation for it expires.
+/// The subject of a private export, and the Unix time at which its activation expires.
 type Opened<'a> = (&'a str, i64);
 
 /// Services that the system account exports whatever its JWT lists. The fourth token is the importer's key.
@@ -40,7 +41,7 @@ fn export(claims: &ExportClaims, owner: &str) -> Option<Export> {
     Some(Export {
         kind: claims.kind?,
         subject: claims.subject.clone(),
-        // Without any account everybody might import it.
+        // An empty list would make the export public.
         accounts: if claims.needs_token {
             vec![owner.to_owned()]
         } else {
@@ -74,7 +75,8 @@ fn import(claims: &ImportClaims) -> Option<Import> {
     Some(import)
 }
 
-/// Checks the permission that `import` carries for `importer`; returns the second of its expiry, 0 for none.
+/// Verifies the activation token of `import` for `importer`. Returns its expiry as a Unix time, or 0 if it never
+/// expires.
 fn activated(
     exporter: &Tenant,
     export: &ExportClaims,
@@ -100,7 +102,7 @@ fn activated(
 }
 
 impl Trust {
-    /// Lists the exports and imports of all accounts at the second `now_s`.
+    /// Lists the exports and imports of all accounts at the Unix time `now_s`.
     #[must_use]
     pub fn drafts(&self, now_s: i64) -> Drafts {
         let mut all = Drafts::default();
@@ -140,14 +142,15 @@ impl Trust {
         all
     }
 
-    /// Whether the exporters of all imports of `tenant` are known, and its permissions hold at the second `now_s`.
+    /// Whether all accounts that `tenant` imports from are known, and its activation tokens are valid at `now_s`.
     #[must_use]
     pub fn has_all_imports(&self, tenant: &Tenant, now_s: i64) -> bool {
         let mut imports = tenant.claims.body.imports.iter();
         imports.all(|claims| self.import(&tenant.claims.subject, claims, now_s).is_ok())
     }
 
-    /// An import of the account `key`, and which export its token opens until when.
+    /// Resolves an import of the account `key`. For a private export, also returns the export's subject and the
+    /// activation's expiry.
     fn import(
         &self,
         key: &str,
@@ -174,7 +177,7 @@ impl Trust {
         });
         let same = covering.clone().find(|export| export.subject == import.subject);
         let export = same.or_else(|| covering.next());
-        // A token position replaces the activation.
+        // An export with a token position needs no activation.
         let Some(export) = export.filter(|export| export.needs_token && export.token_position == 0) else {
             return Ok((import, None));
         };

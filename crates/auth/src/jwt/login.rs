@@ -1,5 +1,5 @@
-//! Login by token: the user's account must be known, its issuer must speak for the account, and the client must have the user's
-//! key. The order is nats-server's.
+//! Login with a user JWT. The account must be known, the issuer must be the account or one of its signing keys, and the
+//! client must hold the user's key. The checks run in nats-server's order.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,21 +17,21 @@ use crate::{Identity, nkey};
 /// Credentials that a client presents.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Presented<'a> {
-    /// Its user's token.
+    /// The user JWT.
     pub token: Option<&'a str>,
     /// Signature of the nonce by the user's key, base64.
     pub signature: Option<&'a str>,
-    /// Nonce that the server gave it to sign.
+    /// The nonce that the server sent in `INFO`.
     pub nonce: &'a str,
-    /// Kind of connection, as `STANDARD`.
+    /// The connection type, such as `STANDARD`.
     pub kind: &'a str,
-    /// Where it comes from.
+    /// The client's IP address.
     pub address: Option<IpAddr>,
-    /// Whether it comes through a trusted proxy.
+    /// Whether the client connects through a trusted proxy.
     pub is_proxied: bool,
 }
 
-/// When a client comes.
+/// The time of a login.
 #[derive(Clone, Copy)]
 pub struct Moment<'a> {
     pub(super) unix_s: i64,
@@ -45,8 +45,8 @@ impl std::fmt::Debug for Moment<'_> {
 }
 
 impl<'a> Moment<'a> {
-    /// The second `unix_s` after 1970; `second_of_day` tells the second of the day in a time zone, or in the server's for an
-    /// empty name.
+    /// The Unix time `unix_s`. `second_of_day` returns the seconds since midnight in a named time zone, or in the
+    /// server's zone for an empty name.
     #[must_use]
     pub const fn at(unix_s: i64, second_of_day: &'a dyn Fn(&str) -> Option<u32>) -> Self {
         Self {
@@ -56,26 +56,26 @@ impl<'a> Moment<'a> {
     }
 }
 
-/// Reason to refuse a client. Only the log has it.
+/// Why a client is refused. This is logged, but not sent to the client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// It has no token.
+    /// The client sent no JWT.
     #[error("Authentication requires a user JWT")]
     NoToken,
-    /// The token is not one.
+    /// The JWT cannot be decoded or verified.
     #[error("User JWT not valid: {0}")]
     Token(#[from] JwtError),
-    /// The token has an impossible claim, or is not valid at this time.
+    /// The JWT has an invalid claim, has expired, or is not yet valid.
     #[error("User JWT no longer valid: {0}")]
     Invalid(String),
     /// The client must come through a trusted proxy.
     #[error("proxy connection required")]
     Proxy,
-    /// Another kind of connection is allowed.
+    /// The connection type is not allowed.
     #[error("Connection type not allowed")]
     Kind,
-    /// Only other accounts may connect.
+    /// The account is not among the pinned accounts.
     #[error("Account {0} not listed as operator pinned account")]
     Pinned(String),
     /// The account is not known.
@@ -84,40 +84,40 @@ pub enum Refusal {
     /// The account has expired.
     #[error("Account JWT has expired")]
     AccountExpired(String),
-    /// The account leaves the decision to a service.
+    /// The account requires an auth callout.
     #[error("Account leaves it to an authorization callout")]
     Callout,
-    /// The issuer is no key of the account.
+    /// The issuer is neither the account nor one of its signing keys.
     #[error("User JWT issuer is not known")]
     Issuer,
-    /// A user of a template has rights of its own.
+    /// A user issued by a scoped signing key has permissions or limits of its own.
     #[error("User JWT is not valid: scoped users require no permissions or limits set")]
     Scoped,
-    /// The template cannot be filled in.
+    /// The scope's template cannot be expanded.
     #[error("User JWT generated invalid permissions")]
     Template,
-    /// The account wants users to sign.
+    /// The account disallows bearer tokens.
     #[error("Account does not allow bearer tokens")]
     Bearer,
-    /// It has not signed.
+    /// The client did not sign the nonce.
     #[error("Signature missing")]
     Unsigned,
-    /// It has not the user's key.
+    /// The signature does not match the user's key.
     #[error("Signature not verified")]
     Signature,
-    /// The account has taken the token back.
+    /// The account has revoked the JWT.
     #[error("User authentication revoked")]
     Revoked,
-    /// It comes from elsewhere.
+    /// The client's address is outside the allowed networks.
     #[error("Bad src Ip {0}")]
     Source(String),
-    /// It comes at another time.
+    /// The current time is outside the allowed connect times.
     #[error("Outside connect times")]
     Times,
 }
 
 impl Refusal {
-    /// The account whose token is missing or has expired, if that is the reason.
+    /// The account whose JWT is missing or has expired, if that is the reason.
     #[must_use]
     pub fn account(&self) -> Option<&str> {
         match self {
@@ -127,17 +127,17 @@ impl Refusal {
     }
 }
 
-/// Time at which a client has to leave.
+/// When a connection expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Expiry {
-    /// The second since 1970.
+    /// The Unix time.
     pub at_s: i64,
-    /// Whether the account ends, not the user.
+    /// Whether it is the account's JWT that expires rather than the user's.
     pub of_account: bool,
 }
 
-/// Identity and rights of a client that has logged in.
+/// The identity, permissions and limits of a client that logged in with a JWT.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Admission {
@@ -145,47 +145,47 @@ pub struct Admission {
     pub identity: Identity,
     /// Name of the user.
     pub name: String,
-    /// The key that issued its token.
+    /// The key that issued the user JWT.
     pub issuer: String,
-    /// Its labels.
+    /// The user's tags.
     pub tags: Vec<String>,
-    /// Whether the token alone was enough, without a signature.
+    /// Whether the JWT is a bearer token, which needs no signature.
     pub is_bearer: bool,
-    /// Subscriptions of the connection.
+    /// Maximum subscriptions on the connection.
     pub max_subscriptions: Option<u64>,
-    /// Headers plus payload of a message, bytes.
+    /// Maximum size of a message's headers and payload, in bytes.
     pub max_payload: Option<u64>,
-    /// Time at which it has to leave.
+    /// When the connection expires.
     pub expires: Option<Expiry>,
-    /// Its account.
+    /// The user's account.
     pub tenant: Arc<Tenant>,
-    /// The template of its rights.
+    /// The scope of the signing key that issued the JWT.
     scope: Option<Arc<Scope>>,
 }
 
 impl Admission {
-    /// Whether its rights come from the same template as those of `other`.
+    /// Whether this login and `other` have the same signing key scope.
     #[must_use]
     pub fn has_same_scope(&self, other: &Self) -> bool {
         self.scope == other.scope
     }
 }
 
-/// State of a login after its token was checked.
+/// The outcome of verifying a user JWT.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum Entry {
-    /// The client is known.
+    /// The client is authenticated.
     Admitted(Admission),
-    /// Its token is good, but the account has a service that decides: see [`super::callout`].
+    /// The JWT is valid, but the account requires an auth callout: see [`super::callout`].
     Callout(Admission),
 }
 
 impl Trust {
-    /// Finds the identity of `client`, where no service has to be asked.
+    /// Authenticates `client`. Refuses it if its account requires an auth callout.
     ///
     /// # Errors
-    /// [`Refusal`]: why it may not come in.
+    /// [`Refusal`] with the reason.
     pub fn login(&self, client: &Presented<'_>, now: &Moment<'_>) -> Result<Admission, Refusal> {
         match self.enter(client, now)? {
             Entry::Admitted(admission) => Ok(admission),
@@ -193,10 +193,10 @@ impl Trust {
         }
     }
 
-    /// Finds the identity of `client`, or that a service has to be asked.
+    /// Authenticates `client`, or reports that an auth callout is needed.
     ///
     /// # Errors
-    /// [`Refusal`]: why it may not come in.
+    /// [`Refusal`] with the reason.
     pub fn enter(&self, client: &Presented<'_>, now: &Moment<'_>) -> Result<Entry, Refusal> {
         let token = self.token_of(client.token).ok_or(Refusal::NoToken)?;
         let mut user: Claims<UserClaims> = decode(token)?;
@@ -252,7 +252,7 @@ impl Trust {
     }
 }
 
-/// Checks a user's token by itself.
+/// Validates a user JWT on its own, without its account.
 pub(super) fn check(user: &Claims<UserClaims>, now: &Moment<'_>) -> Result<(), Refusal> {
     let invalid = |text: String| Err(Refusal::Invalid(text));
     if let Some(text) = user.untimely(now.unix_s) {
@@ -283,7 +283,7 @@ pub(super) fn check(user: &Claims<UserClaims>, now: &Moment<'_>) -> Result<(), R
     Ok(())
 }
 
-/// Gives the rights that `scope` has for `user`, whose own token must hold none.
+/// Returns the permissions and limits that `scope` grants to `user`, whose own JWT must have none.
 pub(super) fn scoped(
     user: &Claims<UserClaims>,
     tenant: &Tenant,
@@ -298,7 +298,7 @@ pub(super) fn scoped(
         .ok_or(Refusal::Template)
 }
 
-/// Checks that the client has the user's key, and that the account has not revoked the token.
+/// Checks that the client holds the user's key, and that the account has not revoked the JWT.
 fn prove(user: &Claims<UserClaims>, client: &Presented<'_>, tenant: &Tenant) -> Result<(), Refusal> {
     let account = &tenant.claims.body;
     if user.body.bearer_token {
@@ -317,7 +317,8 @@ fn prove(user: &Claims<UserClaims>, client: &Presented<'_>, tenant: &Tenant) -> 
     Ok(())
 }
 
-/// Checks kind of connection, address and time of the client; gives the seconds it may stay, if they are limited.
+/// Checks the client's connection type, source address and connect time. Returns the seconds it may stay connected, if
+/// limited.
 pub(super) fn place_and_time(
     user: &UserClaims,
     client: &Presented<'_>,
@@ -343,7 +344,7 @@ pub(super) fn place_and_time(
     hours::left(&user.times, second).map(Some).ok_or(Refusal::Times)
 }
 
-/// Puts together the rights of the client, until `until_s` at the longest.
+/// Builds the result of a successful login, which expires at `until_s` at the latest.
 fn admission(
     user: &Claims<UserClaims>,
     tenant: Arc<Tenant>,

@@ -1,5 +1,5 @@
-//! Operator mode: an operator vouches for accounts, and accounts for users, each by a signed token. [`Trust`] holds the
-//! operators and accounts that a server believes; [`Trust::login`] decides about a client. No clock: the time is an argument.
+//! Operator mode: operators issue account JWTs, and accounts issue user JWTs. [`Trust`] holds the operators and
+//! accounts that a server trusts, and [`Trust::login`] authenticates a client. The caller supplies the current time.
 //!
 //! ```
 //! use natterjack_auth::jwt::{Moment, Presented, Refusal, Trust};

@@ -1,4 +1,4 @@
-//! Permissions as tokens have them.
+//! Permissions as they appear in JWT claims.
 
 use serde::Deserialize;
 
@@ -10,29 +10,29 @@ use crate::permissions::{Permissions, ResponseRules, Rule, SubjectRules};
 #[serde(default)]
 #[non_exhaustive]
 pub struct SubjectClaims {
-    /// Allowed subjects; none allows all.
+    /// Allowed subjects; empty allows all.
     pub allow: Vec<String>,
     /// Denied subjects.
     pub deny: Vec<String>,
 }
 
-/// Permissions of an account's users whose tokens have none.
+/// Default permissions, for an account's users whose JWTs have none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RuleClaims {
-    /// Publishing.
+    /// Publish permissions.
     #[serde(rename = "pub")]
     pub publish: SubjectClaims,
-    /// Subscribing.
+    /// Subscribe permissions.
     #[serde(rename = "sub")]
     pub subscribe: SubjectClaims,
-    /// Answering.
+    /// Response permissions.
     #[serde(rename = "resp")]
     pub responses: Option<ResponseClaims>,
 }
 
-/// Permissions of a token; `None` when it has none.
+/// Converts permission claims; returns `None` if they are empty.
 pub(super) fn permissions(
     publish: &SubjectClaims,
     subscribe: &SubjectClaims,
@@ -47,7 +47,7 @@ pub(super) fn permissions(
         subscribe: subjects(subscribe, true),
         responses: responses.map(response_rules),
     };
-    // A user that may answer requests may publish nothing else, unless it is named.
+    // A user with response permissions may publish only responses and explicitly allowed subjects.
     if permissions.responses.is_some() && permissions.publish.allow.is_none() {
         permissions.publish.allow = Some(Vec::new());
     }
@@ -66,7 +66,7 @@ fn subjects(claims: &SubjectClaims, queues: bool) -> SubjectRules {
     }
 }
 
-/// 0 is the default, as with nats-server.
+/// As in nats-server, 0 selects the default.
 fn response_rules(claims: &ResponseClaims) -> ResponseRules {
     let usual = ResponseRules::default();
     let or = |given: i64, usual: i64| if given == 0 { usual } else { given };

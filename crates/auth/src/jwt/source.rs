@@ -1,4 +1,4 @@
-//! Networks that a user may come from.
+//! Source networks (CIDR ranges) that a user may connect from.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// Reads `address/bits`.
+    /// Parses `address/bits`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/')?;
         let address: IpAddr = address.parse().ok()?;
@@ -26,7 +26,7 @@ impl Network {
         })
     }
 
-    /// Whether `address` belongs to it. An IPv4 address mapped into IPv6 counts as IPv4.
+    /// Whether `address` is in the network. An IPv4-mapped IPv6 address counts as IPv4.
     pub(super) fn contains(self, address: IpAddr) -> bool {
         match (self.address, address.to_canonical()) {
             (IpAddr::V4(net), IpAddr::V4(address)) => {

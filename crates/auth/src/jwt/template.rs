@@ -1,4 +1,4 @@
-//! Templates: rights of a kind of users, with places for the differences between them, such as `orders.{{name()}}.>`.
+//! Expands the permission templates of scoped signing keys, such as `orders.{{name()}}.>`, for one user.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use super::rules::SubjectClaims;
 use super::token::Claims;
 use super::user::UserClaims;
 
-/// Subjects that the templates of one user may make.
+/// Maximum number of subjects that a template list may expand to.
 const SUBJECTS_MAX: usize = 4096;
 
-/// The user that a template is filled in for, and its account.
+/// The user that a template is expanded for, and its account.
 #[derive(Clone, Copy)]
 pub(super) struct For<'a> {
     pub(super) user: &'a Claims<UserClaims>,
     pub(super) account: &'a Claims<AccountClaims>,
 }
 
-/// Values of all labels `name:value`.
+/// The values of all tags of the form `name:value`.
 fn labelled(tags: &[String], name: &str) -> Vec<String> {
     let prefix = format!("{name}:");
     let values = tags.iter().filter_map(|tag| tag.strip_prefix(&prefix));
@@ -27,7 +27,7 @@ fn labelled(tags: &[String], name: &str) -> Vec<String> {
 }
 
 impl For<'_> {
-    /// Lists the values for a place; `None` where no such place exists.
+    /// Returns the values of a placeholder, or `None` if it is unknown.
     fn values(self, place: &str) -> Option<Vec<String>> {
         let place = place.trim();
         let lower = place.to_lowercase();
@@ -45,9 +45,9 @@ impl For<'_> {
         })
     }
 
-    /// Everything that `text` may become. A repeated placeholder has the same value throughout a subject.
+    /// Returns every expansion of `text`. A repeated placeholder has the same value throughout a subject.
     fn each(self, text: &str) -> Option<Vec<String>> {
-        // Each subject so far, with the values that it has chosen.
+        // Each partial subject, with the value chosen for each placeholder so far.
         let mut made = vec![(String::new(), BTreeMap::<&str, usize>::new())];
         let (mut rest, mut combinations) = (text, 1_usize);
         while let Some((before, place, behind)) = next_place(rest) {
@@ -69,7 +69,8 @@ impl For<'_> {
         Some(made.into_iter().map(|(start, _)| start + rest).collect())
     }
 
-    /// Fills a list in. Entries that make no subject are left out; where that would allow more, it fails.
+    /// Expands a list. Invalid subjects are dropped from an allow list. In a deny list that would widen access, so it
+    /// fails instead.
     fn list(self, list: &[String], is_denied: bool) -> Option<Vec<String>> {
         if !list.iter().any(|text| next_place(text).is_some()) {
             return Some(list.to_vec());
@@ -103,7 +104,7 @@ impl For<'_> {
         Some(SubjectClaims { allow, deny })
     }
 
-    /// The rights of the user by `template`; `None` when they cannot be filled in.
+    /// Expands `template` for the user; returns `None` if that fails.
     pub(super) fn fill(self, template: &UserClaims) -> Option<UserClaims> {
         Some(UserClaims {
             publish: self.subjects(&template.publish)?,
@@ -114,7 +115,7 @@ impl For<'_> {
     }
 }
 
-/// Splits `text` into the parts before the first place, in it and behind it.
+/// Splits `text` into the text before the first placeholder, the placeholder's contents, and the text after it.
 fn next_place(text: &str) -> Option<(&str, &str, &str)> {
     let (before, rest) = text.split_once("{{")?;
     let (place, behind) = rest.split_once("}}")?;

@@ -1,4 +1,4 @@
-//! Tests of operator mode with tokens made here, by keys made here.
+//! Tests of operator mode, with keys and JWTs generated in the test.
 
 use data_encoding::BASE64URL_NOPAD;
 use nkeys::{KeyPair, KeyPairType};
@@ -10,7 +10,7 @@ use crate::account::Links;
 
 mod validation;
 
-/// A second at which all tests happen.
+/// The Unix time at which all tests run.
 const NOW: i64 = 1_800_000_000;
 
 fn key(kind: KeyPairType, seed: u8) -> KeyPair {
@@ -26,7 +26,7 @@ fn sign(signer: &KeyPair, header: &Value, claims: &Value, only_claims: bool) -> 
     format!("{signed}.{}", BASE64URL_NOPAD.encode(&signature))
 }
 
-/// Makes a token of `signer` about `subject`; `more` is put over the common claims.
+/// Makes a JWT for `subject`, signed by `signer`; `more` overrides the common claims.
 fn token(signer: &KeyPair, subject: &str, kind: &str, nats: Value, more: Value) -> String {
     let mut claims = json!({"iss": signer.public_key(), "sub": subject, "name": "bob", "iat": NOW - 10});
     claims
@@ -48,7 +48,7 @@ fn limits() -> Value {
     json!({"subs": -1, "data": -1, "payload": -1, "imports": -1, "exports": -1, "wildcards": true, "conn": -1, "leaf": -1})
 }
 
-/// An operator with one account, which may say more of itself.
+/// An operator with one account, whose claims the test chooses.
 struct World {
     operator: KeyPair,
     account: KeyPair,
@@ -103,7 +103,7 @@ impl World {
         self.trust.login(&client, &Moment::at(now, &noon))
     }
 
-    /// Logs a user in that the account itself has issued.
+    /// Logs in a user issued by the account's own key.
     fn user(&self, nats: Value) -> Result<Admission, Refusal> {
         self.issued_by(&self.account, nats, json!({}))
     }
@@ -128,7 +128,7 @@ fn users_of_trusted_accounts_log_in() {
     let permissions = admission.identity.permissions.unwrap();
     assert!(permissions.can_publish(b"a.b") && !permissions.can_publish(b"b"));
     assert_eq!(admission.expires, None);
-    // A token without limits allows no subscription.
+    // An omitted subscription limit is 0, which allows no subscriptions.
     assert_eq!(world.user(json!({})).unwrap().max_subscriptions, Some(0));
 }
 
@@ -160,7 +160,7 @@ fn untrusted_issuers_are_refused() {
         json!({}),
     );
     assert_eq!(world.login(&other).unwrap_err(), Refusal::Signature);
-    // Another operator's account, and one that vouches for itself.
+    // An account of another operator, and a self-signed account.
     for signer in [&key(KeyPairType::Operator, 7), &stranger] {
         let token = token(
             signer,
@@ -207,7 +207,7 @@ fn changed_tokens_are_refused() {
     assert_eq!(decode::<UserClaims>("a.b"), Err(JwtError::Parts));
     assert_eq!(decode::<UserClaims>("a.b.c.d"), Err(JwtError::Parts));
     assert_eq!(decode::<AccountClaims>(&good), Err(JwtError::Kind("account")));
-    // A short key that names itself as issuer once crashed servers.
+    // An issuer key that is too short must be refused without a panic.
     let short = json!({"iss": "AAAA", "sub": "U", "nats": {"type": "user", "version": 2}});
     let short = sign(
         &world.account,

@@ -1,4 +1,4 @@
-//! Operators that a server trusts, and the accounts that they vouch for.
+//! The operators that a server trusts, and the accounts that they have issued.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,9 +23,9 @@ pub struct OperatorClaims {
     pub system_account: String,
     /// URL of the account server, without `/accounts/` and the key.
     pub account_server_url: String,
-    /// The oldest server that may serve it.
+    /// The minimum server version.
     pub assert_server_version: String,
-    /// Whether operator and accounts issue tokens by signing keys only, never by their own.
+    /// Whether the operator and its accounts must issue JWTs with signing keys, never with their identity keys.
     pub strict_signing_key_usage: bool,
 }
 
@@ -34,7 +34,7 @@ impl Body for OperatorClaims {
     const ISSUERS: &'static str = "O";
 }
 
-/// Three numbers; nothing is 0.0.0.
+/// Parses `major.minor.update`; an empty string is 0.0.0.
 fn version(text: &str) -> Option<[u64; 3]> {
     if text.is_empty() {
         return Some([0; 3]);
@@ -46,10 +46,10 @@ fn version(text: &str) -> Option<[u64; 3]> {
 }
 
 impl Claims<OperatorClaims> {
-    /// Checks that a server of version `own` is new enough.
+    /// Checks that the server version `own` satisfies `assert_server_version`.
     ///
     /// # Errors
-    /// nats-server's text.
+    /// If it does not, with nats-server's error text.
     pub fn check_version(&self, own: &str) -> Result<(), String> {
         let (operator, wanted) = (&self.subject, &self.body.assert_server_version);
         let Some(least) = version(wanted) else {
@@ -75,7 +75,7 @@ impl Claims<OperatorClaims> {
 }
 
 impl Claims<AccountClaims> {
-    /// Everything in it that cannot be.
+    /// Returns all validation errors.
     #[must_use]
     pub fn issues(&self) -> Vec<String> {
         check::issues(&self.subject, &self.body)
@@ -91,22 +91,22 @@ impl Claims<AccountClaims> {
     }
 }
 
-/// An account that an operator vouches for.
+/// An account whose JWT was issued by a trusted operator.
 #[derive(Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Tenant {
-    /// The account's token.
+    /// The account JWT.
     pub token: String,
-    /// Its claims.
+    /// The decoded claims.
     pub claims: Claims<AccountClaims>,
-    /// Permissions of users whose tokens have none.
+    /// Permissions of users whose JWTs have none.
     pub default_permissions: Option<Arc<Permissions>>,
-    /// Whether only signing keys issue users.
+    /// Whether only signing keys may issue users.
     pub(super) is_strict: bool,
 }
 
 impl Tenant {
-    /// Subjects that its messages are mapped to.
+    /// The account's valid subject mappings.
     #[must_use]
     pub fn mappings(&self) -> Vec<Mapping> {
         let mappings = &self.claims.body.mappings;
@@ -116,13 +116,13 @@ impl Tenant {
             .collect()
     }
 
-    /// Whether a service decides about its logins.
+    /// Whether the account has an auth callout.
     #[must_use]
     pub fn has_callout(&self) -> bool {
         !self.claims.body.callout.auth_users.is_empty()
     }
 
-    /// Whether `key` issues users or permissions of this account.
+    /// Whether `key` may issue users and activations for this account.
     pub(super) fn has_issuer(&self, key: &str) -> bool {
         let is_own = key == self.claims.subject && !self.is_strict;
         is_own || self.claims.body.signing_keys.contains_key(key)
@@ -133,25 +133,25 @@ impl Tenant {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Trust {
     operators: Vec<Claims<OperatorClaims>>,
-    /// Their tokens.
+    /// The operators' encoded JWTs.
     operator_tokens: Vec<String>,
-    /// Keys that issue accounts.
+    /// Keys that may issue accounts.
     keys: BTreeSet<String>,
-    /// Keys among them whose accounts use signing keys only.
+    /// The subset of `keys` whose accounts must use signing keys.
     strict: BTreeSet<String>,
-    /// The only accounts that may connect, if there are any.
+    /// If not empty, the only accounts that may connect.
     pinned: BTreeSet<String>,
-    /// The token of clients that present none.
+    /// The default JWT for clients that present none (`default_sentinel`).
     pub(super) sentinel: Option<String>,
     pub(super) tenants: BTreeMap<String, Arc<Tenant>>,
-    /// Used for logins to the system account while its token is missing.
+    /// Used for logins to the system account while its JWT is missing.
     pub(super) provisional: Option<Arc<Tenant>>,
     /// Key of the system account, which has built-in exports.
     pub(super) system_account: String,
 }
 
 impl Trust {
-    /// Believes `operators`.
+    /// Trusts `operators`.
     #[must_use]
     pub fn in_operators(operators: Vec<Claims<OperatorClaims>>) -> Self {
         let mut trust = Self::default();
@@ -184,21 +184,21 @@ impl Trust {
         self
     }
 
-    /// Makes `token` the one of clients that present none.
+    /// Sets the default JWT for clients that present none.
     #[must_use]
     pub fn with_sentinel(mut self, token: Option<String>) -> Self {
         self.sentinel = token;
         self
     }
 
-    /// Names the system account.
+    /// Sets the system account.
     #[must_use]
     pub fn with_system_account(mut self, key: &str) -> Self {
         key.clone_into(&mut self.system_account);
         self
     }
 
-    /// Admits users that the account `key` has signed itself until its token is known, so that they can make the first push.
+    /// Accepts users signed by the account `key` itself until its JWT is known, so that they can make the first push.
     #[doc(hidden)]
     #[must_use]
     pub fn with_provisional_account(mut self, key: &str) -> Self {
@@ -216,7 +216,7 @@ impl Trust {
         self
     }
 
-    /// The token that counts for a client which presents `token`. The sentinel replaces anything that is no user JWT.
+    /// The JWT to use for a client that presents `token`. The sentinel replaces anything that is not a user JWT.
     #[must_use]
     pub fn token_of<'a>(&'a self, token: Option<&'a str>) -> Option<&'a str> {
         match &self.sentinel {
@@ -227,7 +227,7 @@ impl Trust {
         }
     }
 
-    /// Whether a client that logged in as `known` could do so again, since nothing has changed for it.
+    /// Whether the earlier login `known` is still valid, because its account is unchanged and may still connect.
     #[must_use]
     pub fn stands_by(&self, known: &Admission) -> bool {
         let account = &known.identity.account;
@@ -235,30 +235,30 @@ impl Trust {
         self.lets_in(account) && self.tenant(account).is_some_and(is_same)
     }
 
-    /// The operators whose tokens are known, not only their keys.
+    /// The operators that are known by JWT, not just by key.
     #[must_use]
     pub fn operators(&self) -> &[Claims<OperatorClaims>] {
         &self.operators
     }
 
-    /// Tokens of the operators, if they were noted.
+    /// The operators' encoded JWTs, if they were recorded.
     #[must_use]
     pub fn operator_tokens(&self) -> &[String] {
         &self.operator_tokens
     }
 
-    /// Notes the tokens of the operators, for monitoring.
+    /// Records the operators' encoded JWTs, for monitoring.
     pub fn note_operator_tokens(&mut self, tokens: Vec<String>) {
         self.operator_tokens = tokens;
     }
 
-    /// Whether `other` believes the same operators.
+    /// Whether `other` trusts the same operators.
     #[must_use]
     pub fn has_same_operators(&self, other: &Self) -> bool {
         (&self.operators, &self.keys) == (&other.operators, &other.keys)
     }
 
-    /// Whether `key` issues accounts.
+    /// Whether `key` may issue accounts.
     #[must_use]
     pub fn has_issuer(&self, key: &str) -> bool {
         self.keys.contains(key)
@@ -275,15 +275,16 @@ impl Trust {
         self.tenants.get(key)
     }
 
-    /// Every account, by its key.
+    /// All accounts, ordered by key.
     pub fn tenants(&self) -> impl Iterator<Item = &Arc<Tenant>> {
         self.tenants.values()
     }
 
-    /// Reads an account's token, as one that this server may use. Whether it has expired is asked at each login.
+    /// Decodes and validates an account JWT, which a trusted operator must have issued. Expiry is checked at each login
+    /// instead.
     ///
     /// # Errors
-    /// Everything that is wrong, in nats-server's words.
+    /// All errors, with nats-server's texts.
     pub fn read(&self, token: &str) -> Result<Tenant, Vec<String>> {
         let one = |error: &str| vec![error.to_owned()];
         let claims: Claims<AccountClaims> =
@@ -305,10 +306,10 @@ impl Trust {
         })
     }
 
-    /// Puts the account `key` in force by its `token`.
+    /// Adds or replaces the account `key` with the JWT `token`.
     ///
     /// # Errors
-    /// As [`Trust::read`]; then there is no such account.
+    /// As for [`Trust::read`]. Any previous version of the account is removed even then.
     pub fn admit(&mut self, key: &str, token: &str) -> Result<(), Vec<String>> {
         self.tenants.remove(key);
         self.provisional.take_if(|tenant| tenant.claims.subject == key);
@@ -320,7 +321,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Forgets the account `key`; `false` when there is none.
+    /// Removes the account `key`. Returns `false` if it was not known.
     pub fn dismiss(&mut self, key: &str) -> bool {
         self.tenants.remove(key).is_some()
     }

@@ -1,4 +1,4 @@
-//! Claims of a user's token, and of an account's template for users.
+//! Claims of a user JWT, which are also the template of a scoped signing key.
 
 use serde::{Deserialize, Deserializer};
 
@@ -10,67 +10,67 @@ use super::token::Body;
 #[serde(default)]
 #[non_exhaustive]
 pub struct ResponseClaims {
-    /// Replies to one request.
+    /// Maximum responses per request.
     pub max: i64,
-    /// How long it may be answered, nanoseconds.
+    /// How long a request may be answered, in nanoseconds.
     #[serde(rename = "ttl")]
     pub expires_ns: i64,
 }
 
-/// Hours of the day in which a user may be connected.
+/// A daily time range in which a user may be connected.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Hours {
-    /// From this time, `HH:MM:SS`.
+    /// Start time, `HH:MM:SS`.
     pub start: String,
-    /// To this time, which may be on the next day.
+    /// End time, which may be on the next day.
     pub end: String,
 }
 
-/// Rights of a user.
+/// The permissions and limits of a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct UserClaims {
-    /// Publishing.
+    /// Publish permissions.
     #[serde(rename = "pub")]
     pub publish: SubjectClaims,
-    /// Subscribing.
+    /// Subscribe permissions.
     #[serde(rename = "sub")]
     pub subscribe: SubjectClaims,
-    /// Answering.
+    /// Response permissions.
     #[serde(rename = "resp")]
     pub responses: Option<ResponseClaims>,
-    /// Networks it may come from, such as `10.0.0.0/8`; none is any.
+    /// Allowed source networks, such as `10.0.0.0/8`; empty allows any.
     #[serde(rename = "src", deserialize_with = "networks")]
     pub sources: Vec<String>,
-    /// When it may be connected; none is always.
+    /// Allowed connect times; empty allows any.
     pub times: Vec<Hours>,
-    /// Time zone of these hours; empty is that of the server.
+    /// Time zone of `times`; empty means the server's.
     #[serde(rename = "times_location")]
     pub time_zone: String,
-    /// Subscriptions of a connection; negative is unlimited.
+    /// Maximum subscriptions per connection; negative is unlimited.
     #[serde(rename = "subs")]
     pub max_subscriptions: i64,
     /// Not enforced.
     pub data: i64,
-    /// Headers plus payload of a message, bytes; negative is unlimited.
+    /// Maximum size of a message's headers and payload, in bytes; negative is unlimited.
     #[serde(rename = "payload")]
     pub max_payload: i64,
-    /// Whether the token alone is enough to log in, without a signature.
+    /// Whether the JWT alone is enough to log in, without a signature.
     pub bearer_token: bool,
-    /// Whether it must come through a trusted proxy.
+    /// Whether the user must connect through a trusted proxy.
     pub proxy_required: bool,
-    /// Kinds of connection; none is any.
+    /// Allowed connection types; empty allows any.
     #[serde(rename = "allowed_connection_types")]
     pub connection_types: Vec<String>,
-    /// The account, where one of its signing keys has issued the token.
+    /// The account, if the JWT was issued by one of its signing keys.
     pub issuer_account: String,
 }
 
 impl UserClaims {
-    /// Whether a scoped signing key may have issued them: they have no permissions or limits.
+    /// Whether the claims have no permissions or limits, as required of users issued by a scoped signing key.
     #[must_use]
     pub fn fits_scope(&self) -> bool {
         let nothing = Self {
@@ -86,7 +86,7 @@ impl Body for UserClaims {
     const ISSUERS: &'static str = "A";
 }
 
-/// Networks as a list, or in one text with commas.
+/// Deserializes networks from a list or a comma-separated string.
 fn networks<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

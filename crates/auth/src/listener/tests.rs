@@ -1,4 +1,4 @@
-//! Logins of configured users and of other servers. JWTs and callouts have their tests beside their rules.
+//! Tests of logins by configured users and by other servers. JWTs and callouts are tested in `jwt`.
 
 use super::*;
 use crate::users::KnownServers;

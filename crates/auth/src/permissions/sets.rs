@@ -1,22 +1,22 @@
-//! Permissions held against plain sets. All subjects of a small alphabet are listed; a rule is the set of those that it covers.
-//! A million questions are answered both ways.
+//! Checks permissions against a set model. All subjects over a small alphabet are enumerated, and a rule is the set of
+//! subjects that it covers. Over a million decisions are compared.
 
 use super::*;
 use crate::{Operation, Verdict, authorize};
 
 /// Tokens of subjects. No rule names `c`: it stands for all others.
 const LETTERS: [&str; 3] = ["a", "b", "c"];
-/// Subjects may have one token more than rules: `>` covers what no other rule of that length does.
+/// Subjects may be one token longer than rules, so that `>` covers subjects that no other rule of that length does.
 const TOKENS_MAX: usize = 4;
-/// Queue group of the client that asks.
+/// Queue group of the client under test.
 const GROUP: &str = "q";
 /// Groups that a rule may name: none, that of the client, another, and all.
 const GROUPS: [Option<&str>; 4] = [None, Some(GROUP), Some("r"), Some("*")];
 
-/// Subjects, by their place in the list of all.
+/// A set of subjects, as a bit mask over the list of all subjects.
 type Set = u128;
 
-/// Everything that can be written with `letters`, up to `most` tokens; `last` may end it.
+/// All subjects of up to `max_tokens` tokens from `letters`; `last` may also be the final token.
 fn words(letters: &[&str], last: Option<&str>, most: usize) -> Vec<String> {
     let (mut all, mut begun) = (Vec::new(), vec![String::new()]);
     for _ in 0..most {
@@ -86,13 +86,13 @@ impl Known<'_> {
         Rule::parse(&format!("{}{group}", self.text)).unwrap()
     }
 
-    /// Whether it applies to subscriptions in `group`.
+    /// Whether the rule applies to subscriptions in `group`.
     fn concerns(&self, group: Option<&str>) -> bool {
         self.group.is_none() || (group.is_some() && (self.group == group || self.group == Some("*")))
     }
 }
 
-/// Answers by sets which of the subjects in `asked` may be subscribed to.
+/// The model's verdict on a subscription to the subjects in `requested`.
 fn expected(allow: &[Known<'_>], deny: &[Known<'_>], asked: Set, group: Option<&str>) -> Verdict {
     let covering = || allow.iter().filter(|rule| asked & !rule.set == 0);
     let by_group = group.is_some() && covering().any(|rule| rule.group.is_some());
@@ -107,7 +107,7 @@ fn expected(allow: &[Known<'_>], deny: &[Known<'_>], asked: Set, group: Option<&
     }
 }
 
-/// Asks every question about one user; gives the number of questions.
+/// Compares every decision for one user with the model, and returns the number of decisions.
 fn check(world: &World, allow: &[Known<'_>], deny: &[Known<'_>]) -> usize {
     let rules = SubjectRules {
         allow: Some(allow.iter().map(Known::rule).collect()).filter(|list: &Vec<_>| !list.is_empty()),
@@ -150,7 +150,7 @@ fn check(world: &World, allow: &[Known<'_>], deny: &[Known<'_>]) -> usize {
             questions += 1;
         }
     }
-    // Rules with a group are none for publishing.
+    // Rules with a queue group do not apply to publishing.
     if allow.iter().chain(deny).all(|rule| rule.group.is_none()) {
         let allowed = if allow.is_empty() { Set::MAX } else { union(allow) } & !union(deny);
         for (at, subject) in world.subjects.iter().enumerate() {
@@ -186,7 +186,7 @@ fn a_million_questions_are_answered_as_by_sets() {
             questions += check(&world, &[*allow], &[*deny]);
         }
     }
-    // Up to two of each, for groups too, by chance that is always the same.
+    // Up to two allow and two deny rules, also with queue groups, from a fixed random seed.
     let all: Vec<Known<'_>> = GROUPS.into_iter().flat_map(known).collect();
     let mut state = 1_u64;
     let mut pick = || {

@@ -1,5 +1,5 @@
-//! Compares old and new `jetstream` blocks. Whether it is on, its limits, and more room for streams may change; the rest needs
-//! a restart.
+//! Compares old and new `jetstream` blocks. A reload may enable or disable JetStream, change its limits, and raise its
+//! storage limits; everything else needs a restart.
 
 use super::{NotReloadable, said, same, same_block, shown};
 use crate::options::{JetStream, Options, Sync};
@@ -35,10 +35,10 @@ pub(super) fn check(old: &JetStream, new: &JetStream) -> Result<(), NotReloadabl
     Ok(())
 }
 
-/// Where streams are kept may change while JetStream is off.
+/// Checks that the storage directory changes only while JetStream is off.
 ///
 /// # Errors
-/// [`NotReloadable`] in nats-server's words.
+/// [`NotReloadable`] with nats-server's text.
 pub(super) fn check_storage(old: &Options, new: &Options) -> Result<(), NotReloadable> {
     let (before, now) = (
         old.storage().unwrap_or_default(),
@@ -54,7 +54,7 @@ pub(super) fn check_storage(old: &Options, new: &Options) -> Result<(), NotReloa
     }
 }
 
-/// Changed options, for the log.
+/// Appends a log line for each changed option.
 pub(super) fn lines(lines: &mut Vec<String>, old: &JetStream, new: &JetStream) {
     said(lines, old.enabled != new.enabled, "JetStream");
     if !old.enabled {
@@ -83,8 +83,8 @@ fn has_same_limits(a: &JetStream, b: &JetStream) -> bool {
         && a.batch_timeout_ns == b.batch_timeout_ns
 }
 
-/// Room that the file names may only grow, and only from a number that it named before (reload.go `diffOptions`). When
-/// JetStream goes, the file need not name it any more.
+/// A storage limit may only grow, and only if it was set before (`reload.go`, `diffOptions`). It may be removed when
+/// JetStream is disabled.
 fn room(old: Option<u64>, new: Option<u64>, stays: bool) -> Result<(), NotReloadable> {
     let what = match (old, new) {
         (None, Some(_)) => "jetstream dynamic max memory and store",

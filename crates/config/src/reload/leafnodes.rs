@@ -1,5 +1,5 @@
-//! Changes of `leafnodes` that a reload takes on: hubs come, go, and are left alone for a while. The rest takes a restart, which
-//! is said in nats-server's words.
+//! Compares old and new `leafnodes` blocks. A reload may add, remove, disable and enable remotes. Changes that need a
+//! restart are refused with nats-server's texts.
 
 use std::fmt::Display;
 
@@ -7,13 +7,13 @@ use super::shown;
 use crate::leafnodes::{LeafNodes, Remote};
 use crate::link::RttThresholds;
 
-/// Changes of the hubs of a server.
+/// The changes to a server's remotes in a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hubs {
-    /// Hubs to connect to from now on.
+    /// Remotes to connect to.
     pub added: Vec<Remote>,
-    /// Hubs to leave.
+    /// Remotes to disconnect from.
     pub removed: Vec<Remote>,
     /// Lines for the log.
     pub lines: Vec<String>,
@@ -34,7 +34,7 @@ fn list(texts: &[String]) -> String {
     format!("[{}]", texts.join(" "))
 }
 
-/// Old and new form of a secret value: they tell only whether it changed.
+/// Placeholders for the old and new value of a secret. They reveal only whether it changed.
 fn hidden<T: PartialEq>(old: &T, new: &T) -> (&'static str, &'static str) {
     if old == new {
         ("", "")
@@ -43,7 +43,7 @@ fn hidden<T: PartialEq>(old: &T, new: &T) -> (&'static str, &'static str) {
     }
 }
 
-/// The fields that may not change while a hub stays.
+/// Refuses changes to the fields of a remote that cannot be reloaded.
 fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
     let of = format!("remote {}: ", old.named());
     same(
@@ -66,7 +66,7 @@ fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
     same(&of, "JetStreamClusterMigrateDelay", delay(old), delay(new))?;
     let rest = |remote: &Remote| Remote {
         disabled: false,
-        // Certificates are read anew at each connection.
+        // Certificates are reloaded for each connection.
         tls: None,
         compression: String::new(),
         rtt_thresholds: RttThresholds::default(),
@@ -76,7 +76,7 @@ fn check_remote(old: &Remote, new: &Remote) -> Result<(), String> {
     same(&of, "Options", before, after)
 }
 
-/// The fields of the block that may not change.
+/// Refuses changes to the fields of the block that cannot be reloaded.
 fn check_block(old: &LeafNodes, new: &LeafNodes) -> Result<(), String> {
     same("", "Host", &old.host, &new.host)?;
     same("", "Port", old.port, new.port)?;

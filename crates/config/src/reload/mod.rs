@@ -1,4 +1,4 @@
-//! Compares old and new options of a running server: log lines, or a refusal. Applies nothing.
+//! Compares the old and new options of a reload, and returns log lines or an error. The server applies the changes.
 
 mod jetstream;
 mod leafnodes;
@@ -13,28 +13,28 @@ use crate::table::server::SECTIONS;
 pub use leafnodes::Hubs;
 pub(crate) use leafnodes::changes as leafnode_changes;
 
-/// Why a configuration cannot take the place of another without a restart.
+/// Why a configuration change needs a restart.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotReloadable {
-    /// An option is another.
+    /// An option that cannot be reloaded has changed.
     #[error("config reload not supported for {name}: old={old}, new={new}")]
     Changed {
         /// The option, as nats-server calls it.
         name: &'static str,
-        /// Its value in force.
+        /// Its current value.
         old: String,
         /// Its value in the new configuration.
         new: String,
     },
-    /// Less room for streams, or room counted in another way; nats-server's words.
+    /// An unsupported change to JetStream's storage limits or directory, with nats-server's text.
     #[error("config reload not supported for {0}")]
     Room(&'static str),
 }
 
-/// Changed options, as lines for the log.
+/// Returns a log line for each changed option.
 ///
 /// # Errors
-/// [`NotReloadable`] for the first option that would need a restart; then nothing may be changed.
+/// [`NotReloadable`] for the first option that would need a restart. The reload must then change nothing.
 pub fn changes(old: &Options, new: &Options) -> Result<Vec<String>, NotReloadable> {
     let keys = || SECTIONS.iter().flat_map(|section| section.keys);
     for key in keys() {
@@ -69,7 +69,7 @@ pub(crate) fn same<T: PartialEq + ToString>(name: &'static str, old: T, new: T) 
     Err(NotReloadable::Changed { name, old, new })
 }
 
-/// Like [`same`], for values too long to print.
+/// Like [`require_unchanged`], for values too long to print.
 pub(crate) fn same_block<T: PartialEq + Debug>(
     name: &'static str,
     old: &T,
@@ -92,7 +92,7 @@ fn authorization(lines: &mut Vec<String>, old: &Options, new: &Options) {
     };
     let (a, b) = (&old.authorization, &new.authorization);
     said(lines, keys(old) != keys(new), "authorization nkey users");
-    // nats-server builds both anew each time, and says so.
+    // nats-server rebuilds and logs both on every reload.
     said(lines, true, "authorization users");
     said(lines, true, "accounts");
     said(lines, a.user != b.user, "authorization username");

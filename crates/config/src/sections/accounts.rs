@@ -44,7 +44,8 @@ pub(crate) fn read(value: &Value, accounts: &mut Vec<Account>, f: &mut Findings)
     duplicates(value, accounts, f);
 }
 
-/// Refuses what locks users out: a token or single user beside the users of accounts, and a name that is in both places.
+/// Rejects combinations that would lock users out: a token or single user together with account users, and a name that
+/// is in both blocks.
 pub(crate) fn beside_authorization(
     value: &Value,
     accounts: &[Account],
@@ -68,7 +69,7 @@ pub(crate) fn beside_authorization(
     }
 }
 
-/// Users of all accounts share one name space.
+/// Rejects duplicate users. All accounts share one namespace.
 fn duplicates(value: &Value, accounts: &[Account], f: &mut Findings) {
     let mut seen = HashSet::new();
     for account in accounts {
@@ -80,7 +81,7 @@ fn duplicates(value: &Value, accounts: &[Account], f: &mut Findings) {
     }
 }
 
-/// The list of users of the account `name`, or else the block it belongs in.
+/// The `users` list of the account `name`, or else the `accounts` block, as the position of an error.
 fn users_of<'a>(accounts: &'a Value, name: &str) -> &'a Value {
     let account = accounts.as_map().and_then(|map| map.get(name));
     let fields = account.and_then(Value::as_map).into_iter().flatten();
@@ -110,7 +111,7 @@ fn account(name: &str, value: &Value, f: &mut Findings) -> Option<Account> {
     Some(account)
 }
 
-/// Reads what the clients of an account may use.
+/// Reads an account's `limits` block.
 pub(crate) fn limits(value: &Value, account: &mut Account, f: &mut Findings) {
     let Some(map) = value.as_map() else {
         return f.expected(value, "account limits to be a map/struct");
@@ -122,7 +123,7 @@ pub(crate) fn limits(value: &Value, account: &mut Account, f: &mut Findings) {
     }
 }
 
-/// Reads whether an account has streams, and what they may use.
+/// Reads an account's `jetstream` value: whether it is enabled, and its limits.
 pub(crate) fn jetstream(value: &Value, f: &mut Findings) -> Option<AccountJetStream> {
     let map = match &value.kind {
         Kind::Bool(on) => return on.then(AccountJetStream::default),
@@ -130,7 +131,7 @@ pub(crate) fn jetstream(value: &Value, f: &mut Findings) -> Option<AccountJetStr
             "enabled" | "enable" => return Some(AccountJetStream::default()),
             "disabled" | "disable" => return None,
             _ => {
-                // nats-server names no place here.
+                // nats-server reports no position here.
                 f.errors.push(format!(
                     "Expected 'enabled' or 'disabled' for string value, got '{text}'"
                 ));

@@ -10,7 +10,7 @@ use crate::options::Authorization;
 use crate::table::access::{self as table, Draft};
 use crate::walk::Findings;
 
-/// Kinds of connection a user may be restricted to.
+/// Connection types that a user may be restricted to.
 const CONNECTION_TYPES: [&str; 7] = [
     "STANDARD",
     "WEBSOCKET",
@@ -36,7 +36,7 @@ pub(crate) fn read(value: &Value, auth: &mut Authorization, f: &mut Findings) {
     for user in auth.users.iter().filter(|user| !seen.insert(identity(user))) {
         f.error(value, duplicate(user));
     }
-    // Also an empty array.
+    // An empty `users` array counts too.
     let has_users = map.keys().any(|name| name.eq_ignore_ascii_case("users"));
     let single = auth.user.is_some() || auth.password.is_some();
     if single && auth.token.is_some() {
@@ -53,12 +53,12 @@ pub(crate) fn read(value: &Value, auth: &mut Authorization, f: &mut Findings) {
     }
 }
 
-/// The name or key that only one user may have.
+/// The nkey or name of a user, which must be unique.
 pub(crate) fn identity(user: &User) -> &str {
     user.nkey.as_deref().unwrap_or(&user.name)
 }
 
-/// The error about a user whose name or key another has.
+/// The error message for a duplicate user.
 pub(crate) fn duplicate(user: &User) -> String {
     match &user.nkey {
         Some(key) => format!("Duplicate nkey {key:?} detected"),
@@ -72,7 +72,7 @@ pub(crate) fn users(value: &Value, account: &str, f: &mut Findings) -> Vec<User>
     items.filter_map(|item| user(item, account, f)).collect()
 }
 
-/// Reads the kinds of connection a user may log in by.
+/// Reads `allowed_connection_types`.
 pub(crate) fn connection_types(value: &Value, f: &mut Findings) -> Vec<String> {
     let types = f.texts("allowed connection types", value);
     let types: Vec<String> = types.iter().map(|kind| kind.to_uppercase()).collect();
@@ -117,7 +117,7 @@ fn user(item: &Value, account: &str, f: &mut Findings) -> Option<User> {
             .then_some("Nkey users do not take usernames or passwords"),
     };
     if let Some(text) = wrong {
-        // nats-server's place is that of the key it read last.
+        // nats-server reports the position of the last key that it read.
         f.error(map.values().next_back().unwrap_or(item), text);
         return None;
     }
@@ -136,18 +136,18 @@ pub(crate) fn permissions(value: &Value, f: &mut Findings) -> Option<Permissions
             f.error(value, format!("Unknown field {name:?} parsing permissions"));
         }
     }
-    // A user that may answer requests may publish nothing else, unless it is named.
+    // A user with response permissions may publish only responses and explicitly allowed subjects.
     if permissions.responses.is_some() && permissions.publish.allow.is_none() {
         permissions.publish.allow = Some(Vec::new());
     }
     Some(permissions)
 }
 
-/// Reads the subjects that may be published or subscribed to; `queues` may stand behind the latter.
+/// Reads publish or subscribe permissions. `queues` allows a queue group after each subject.
 pub(crate) fn rules(value: &Value, queues: bool, f: &mut Findings) -> SubjectRules {
     let Some(map) = value.as_map() else {
         return SubjectRules {
-            // nats-server names no place here.
+            // nats-server reports no position here.
             allow: allowed(entries(value, None, queues, f)),
             deny: Vec::new(),
         };
@@ -204,7 +204,7 @@ fn entries(value: &Value, at: Option<&Value>, queues: bool, f: &mut Findings) ->
     list
 }
 
-/// Reads whether a user may answer requests.
+/// Reads `allow_responses`.
 pub(crate) fn responses(value: &Value, f: &mut Findings) -> Option<ResponseRules> {
     let mut rules = ResponseRules::default();
     let map = match &value.kind {
@@ -226,7 +226,7 @@ pub(crate) fn responses(value: &Value, f: &mut Findings) -> Option<ResponseRules
     Some(rules)
 }
 
-/// Reads how long an answer may take.
+/// Reads the `expires` of response permissions.
 pub(crate) fn expires(value: &Value, rules: &mut ResponseRules, f: &mut Findings) {
     let Some(text) = value.as_text() else {
         f.error(value, "error parsing expires, not a duration string");

@@ -12,7 +12,7 @@ use crate::table::cluster::BLOCK;
 use crate::tls::Tls;
 use crate::walk::Findings;
 
-/// Reads a cluster block. `known` has refused the keys that no such block has.
+/// Reads the `cluster` block. `known` has already reported unknown keys.
 pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
@@ -36,7 +36,7 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<Cluster> {
     Some(cluster)
 }
 
-/// Reads the time between pings, nanoseconds; warns of one above the limit for routes.
+/// Reads `ping_interval` in nanoseconds, and warns if it exceeds the maximum for routes.
 pub(crate) fn ping_interval(key: &str, value: &Value, f: &mut Findings) -> u64 {
     let interval = f.duration(key, value).filter(|ns| *ns > 0);
     if interval.is_some_and(|ns| ns > PING_INTERVAL_NS_MAX) {
@@ -65,7 +65,7 @@ pub(crate) fn permit(permissions: Permissions, value: &Value, c: &mut Cluster, f
     (c.import, c.export) = (permissions.publish, permissions.subscribe);
 }
 
-/// One user for all servers, and how long they may take to say so.
+/// Reads the cluster's `authorization`: the credentials that all servers share, and the timeout.
 pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
     let login = one_login("Cluster", value, f);
     if let Some(permissions) = login.permissions {
@@ -79,7 +79,7 @@ pub(crate) fn login(value: &Value, c: &mut Cluster, f: &mut Findings) {
     (c.user, c.password) = (login.user, login.password);
 }
 
-/// The one user that servers present to each other.
+/// The credentials that servers present to each other.
 pub(crate) struct Login {
     pub(crate) user: Option<String>,
     pub(crate) password: Option<Secret>,
@@ -88,7 +88,7 @@ pub(crate) struct Login {
     permissions: Option<Permissions>,
 }
 
-/// Reads who other servers must be; `of` names the block.
+/// Reads an `authorization` block that allows only a single user. `block` names the enclosing block in errors.
 pub(crate) fn one_login(of: &str, value: &Value, f: &mut Findings) -> Login {
     let mut auth = Authorization::default();
     let before = f.errors.len();
@@ -117,7 +117,7 @@ pub(crate) fn routes(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
     urls("route", RouteUrl::parse, value, f)
 }
 
-/// Reads URLs of servers, each by `parse`; `of` says what listens there.
+/// Reads server URLs with `parse`. `link_type` names their type in errors.
 pub(crate) fn urls(
     of: &str,
     parse: fn(&str) -> Option<RouteUrl>,
@@ -128,7 +128,7 @@ pub(crate) fn urls(
     let mut urls = Vec::new();
     for item in value.as_list().unwrap_or_else(|| std::slice::from_ref(value)) {
         let Some(text) = f.text(item) else { continue };
-        // A password in it is nobody's to read.
+        // Redact any password.
         let shown = match (text.rsplit_once('@'), text.split_once("://")) {
             (Some((_, address)), Some((scheme, _))) => format!("{scheme}://xxxxx@{address}"),
             (Some((_, address)), None) => format!("xxxxx@{address}"),

@@ -1,4 +1,4 @@
-//! `gateway { }`: the values of its keys that are more than a word. The keys are in `table/gateways.rs`.
+//! Parsers for the compound values of `gateway { }`. The keys are in `table/gateways.rs`.
 
 use natterjack_conf::Value;
 
@@ -40,7 +40,7 @@ pub(crate) fn name(value: &Value, f: &mut Findings) -> String {
     name
 }
 
-/// Reads the one user of all clusters.
+/// Reads the credentials that all clusters share.
 pub(crate) fn login(value: &Value, gateways: &mut Gateways, f: &mut Findings) {
     let login = one_login("Gateway", value, f);
     if login.timeout_ns > 0 {
@@ -76,7 +76,7 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
     remotes
 }
 
-/// Reads where the servers of a cluster are.
+/// Reads the URLs of a remote cluster.
 pub(crate) fn servers(value: &Value, f: &mut Findings) -> Vec<crate::cluster::RouteUrl> {
     urls("gateway", Remote::url, value, f)
 }

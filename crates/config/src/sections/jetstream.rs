@@ -1,4 +1,4 @@
-//! `jetstream { }`, or just whether it is on.
+//! `jetstream`, as a block or as a switch.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::options::{JetStream, Secret};
 use crate::table::jetstream as table;
 use crate::walk::Findings;
 
-/// The folder is said twice.
+/// The error for a `store_dir` that is set twice.
 pub(crate) const DUPLICATE_FOLDER: &str = "Duplicate 'store_dir' configuration";
 
 /// Reads the jetstream block.
@@ -43,7 +43,7 @@ pub(crate) fn read(value: &Value, js: &mut JetStream, f: &mut Findings) {
     }
 }
 
-/// Reads which account's JetStream is in which domain.
+/// Reads `default_js_domain`, a map from account to domain.
 pub(crate) fn default_domains(value: &Value, into: &mut BTreeMap<String, String>, f: &mut Findings) {
     let Some(map) = value.as_map() else {
         let kind = value.go_type();
@@ -65,7 +65,7 @@ pub(crate) fn bytes(field: &str, value: &Value, f: &mut Findings) -> Option<u64>
     f.storage(field, value).and_then(|n| u64::try_from(n).ok())
 }
 
-/// The value as Go prints it where a string is wanted (`%s`).
+/// Formats the value like Go's `%s`.
 pub(crate) fn as_text(value: &Value) -> String {
     match value.kind {
         Kind::Integer(_) | Kind::Float(_) => format!("%!s({}={})", value.go_type(), value.go_value()),
@@ -73,12 +73,12 @@ pub(crate) fn as_text(value: &Value) -> String {
     }
 }
 
-/// An empty key is none.
+/// Reads an encryption key. An empty key counts as unset.
 pub(crate) fn secret(value: &Value, f: &mut Findings) -> Option<Secret> {
     f.text(value).filter(|text| !text.is_empty()).map(Secret::new)
 }
 
-/// The limit of a queue. Zero is for what holds without the key.
+/// Converts a queue limit. Zero or less counts as unset.
 pub(crate) fn queue(asked: Option<i64>) -> Option<usize> {
     asked.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0)
 }

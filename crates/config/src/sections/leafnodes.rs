@@ -1,4 +1,4 @@
-//! `leafnodes { }`: the values of its keys that are more than a word. The keys are in `table/leafnodes.rs`.
+//! Parsers for the compound values of `leafnodes { }`. The keys are in `table/leafnodes.rs`.
 
 use std::collections::BTreeSet;
 
@@ -65,7 +65,7 @@ pub(crate) fn min_version(value: &Value, f: &mut Findings) -> Option<String> {
     Some(text)
 }
 
-/// Reads the seed of an nkey, which is shown to nobody.
+/// Reads an nkey seed. The error does not include it.
 pub(crate) fn seed(value: &Value, f: &mut Findings) -> Option<Secret> {
     let seed = f.name(value)?;
     if creds::sign(&seed, "").is_err() {
@@ -74,7 +74,7 @@ pub(crate) fn seed(value: &Value, f: &mut Findings) -> Option<Secret> {
     Some(Secret::new(seed))
 }
 
-/// Reads a user, or the fields of the only one; gives whether it names anybody.
+/// Reads the field `name` into `user`. Returns `false` if it is not a user field.
 fn user(name: &str, value: &Value, user: &mut User, f: &mut Findings) -> bool {
     match name.to_lowercase().as_str() {
         "user" | "username" => user.name = f.text(value).unwrap_or_default(),
@@ -159,7 +159,7 @@ fn users(block: &Value, value: &Value, proxied: &mut BTreeSet<String>, f: &mut F
     users
 }
 
-/// Reads the hubs.
+/// Reads `remotes`.
 pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
     let Some(items) = value.as_list() else {
         let kind = value.go_type();
@@ -192,7 +192,7 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
             f.error(place, "Remote leafnode can not have both creds and nkey defined");
         }
         if !remote.urls.is_empty() && remotes.iter().any(|other| remote.is_same_hub(other)) {
-            // nats-server names the place of the key that it has read last.
+            // nats-server reports the position of the last key that it read.
             let last = map.iter().last().map_or(item, |(_, inner)| inner);
             f.error(last, format!("duplicate remote {}", remote.named()));
         }
@@ -201,7 +201,7 @@ pub(crate) fn remotes(value: &Value, f: &mut Findings) -> Vec<Remote> {
     remotes
 }
 
-/// Reads where the servers of a hub are.
+/// Reads the URLs of a remote.
 pub(crate) fn urls(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
     if !matches!(value.kind, Kind::Text(_) | Kind::List(_)) {
         let got = shown(value);
@@ -212,7 +212,8 @@ pub(crate) fn urls(value: &Value, f: &mut Findings) -> Vec<RouteUrl> {
     super::cluster::urls("leafnode", Remote::url, value, f)
 }
 
-/// Reads whether other servers are to lead while the hub is away, and after how many nanoseconds.
+/// Reads `jetstream_cluster_migrate`: whether leaders move away while the hub is disconnected, and after how many
+/// nanoseconds.
 pub(crate) fn migration(value: &Value, f: &mut Findings) -> Option<u64> {
     match &value.kind {
         Kind::Bool(wanted) => wanted.then_some(0),
@@ -223,7 +224,7 @@ pub(crate) fn migration(value: &Value, f: &mut Findings) -> Option<u64> {
         }
         _ => {
             let kind = value.go_type();
-            // nats-server does not say where.
+            // nats-server reports no position here.
             f.errors.push(format!(
                 "Expected boolean or map for jetstream_cluster_migrate, got {kind}"
             ));
@@ -232,7 +233,7 @@ pub(crate) fn migration(value: &Value, f: &mut Findings) -> Option<u64> {
     }
 }
 
-/// Keys of `tls` that count towards a proxy; nats-server refuses all others.
+/// The `tls` keys that are allowed for a proxy; nats-server refuses all others.
 const FOR_PROXIES: &[&str] = &[
     "cert_file",
     "key_file",
@@ -252,7 +253,7 @@ const FOR_PROXIES: &[&str] = &[
     "ca_certs_match",
 ];
 
-/// Reads the TLS options of the way to a proxy.
+/// Reads the TLS options for connecting to a proxy.
 fn proxy_tls(value: &Value, f: &mut Findings) -> Option<Tls> {
     let before = f.errors.len();
     for (name, inner) in value.as_map().into_iter().flatten() {
@@ -337,7 +338,7 @@ pub(crate) fn proxy(value: &Value, f: &mut Findings) -> Option<Proxy> {
     None
 }
 
-/// Reads subjects that do not cross.
+/// Reads `deny_imports` or `deny_exports`.
 pub(crate) fn denied(key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
     if !matches!(value.kind, Kind::Text(_) | Kind::List(_)) {
         let kind = value.go_type();

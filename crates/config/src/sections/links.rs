@@ -31,7 +31,7 @@ pub(crate) fn read(value: &Value, known: &[options::Account], f: &mut Findings) 
     })
 }
 
-/// Reads the entries of a list called `name`, each as `section` says.
+/// Reads a list of exports or imports with the keys of `section`. `plural` and `name` are used in errors.
 fn entries<T: Default>(
     plural: &str,
     name: &str,
@@ -154,7 +154,7 @@ pub(crate) fn accounts(value: &Value, draft: &mut Draft<Export>, f: &mut Finding
     draft.made.accounts = names;
 }
 
-/// Reads how many answers a service gives.
+/// Reads the response type of a service.
 pub(crate) fn responses(value: &Value) -> Result<Responses, String> {
     let text = value
         .as_text()
@@ -162,7 +162,7 @@ pub(crate) fn responses(value: &Value) -> Result<Responses, String> {
     responses_named(text).ok_or_else(|| format!("Unknown response type: {text:?}"))
 }
 
-/// Reads how long answers may take, nanoseconds.
+/// Reads the response threshold, in nanoseconds.
 pub(crate) fn threshold(value: &Value) -> Result<u64, String> {
     let wanted = "Expected response threshold to be a parseable time duration, got";
     let text = value
@@ -172,7 +172,7 @@ pub(crate) fn threshold(value: &Value) -> Result<u64, String> {
     Ok(duration.as_u64())
 }
 
-/// Reads where latencies go: a subject, or a block with the share of requests.
+/// Reads latency tracking: a subject, or a block with a subject and a sampling rate.
 pub(crate) fn latency(value: &Value, f: &mut Findings) -> Option<Latency> {
     let map = match &value.kind {
         Type::Text(subject) => return Some(Latency::new(subject.clone(), 100)),
@@ -211,7 +211,7 @@ pub(crate) fn latency(value: &Value, f: &mut Findings) -> Option<Latency> {
     Some(Latency::new(text.to_owned(), sampling))
 }
 
-/// Percent of the requests, or 0 for those whose headers ask for it.
+/// Reads a sampling percentage, or `headers` as 0.
 fn sampling(value: &Value) -> Result<u8, String> {
     let share = match &value.kind {
         Type::Integer(n) => *n,

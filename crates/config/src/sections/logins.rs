@@ -1,4 +1,4 @@
-//! `auth_callout`, `proxies` and `proxy_required`: what takes part in logins beside the server.
+//! `auth_callout`, `proxies`, `proxy_required` and admission limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::table::access::Draft;
 use crate::table::logins::{CALLOUT, PROXIES};
 use crate::walk::Findings;
 
-/// Reads them from wherever they stand in the tree.
+/// Collects these settings from all blocks of the tree.
 pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut Findings) -> Logins {
     let mut logins = Logins::default();
     for (name, value) in tree {
@@ -41,7 +41,7 @@ pub(crate) fn read(tree: &BTreeMap<String, Value>, accounts: &[Account], f: &mut
         .flat_map(|callout| &callout.allowed_accounts);
     for name in allowed.filter(|name| !accounts.iter().any(|account| account.name == **name)) {
         let name = quoted(name);
-        // nats-server names no place here.
+        // nats-server reports no position here.
         f.errors.push(format!(
             "auth_callout allowed account {name} not found in configured accounts"
         ));
@@ -108,7 +108,7 @@ fn authorization(value: &Value, logins: &mut Logins, f: &mut Findings) {
     users(value, logins, f);
 }
 
-/// The limit of leaf nodes in the block of an account; the account's table reports a value that is no number.
+/// An account's `max_leafnodes`. A non-numeric value is reported by the account's table.
 fn leaf_nodes_max(account: &Value) -> Option<u64> {
     fn field<'a>(block: &'a Value, names: &[&str]) -> Option<&'a Value> {
         let mut fields = block.as_map()?.iter();
@@ -121,7 +121,7 @@ fn leaf_nodes_max(account: &Value) -> Option<u64> {
     }
 }
 
-/// Notes users of a block who must come through a proxy.
+/// Records the users of a block that have `proxy_required`.
 fn users(block: &Value, logins: &mut Logins, f: &mut Findings) {
     let lists = block.as_map().into_iter().flatten();
     let lists = lists.filter(|(name, _)| name.eq_ignore_ascii_case("users"));
@@ -175,7 +175,7 @@ fn callout(value: &Value, f: &mut Findings) -> Option<Callout> {
         (_, true) => "Authorization callouts require authorized users to be specified",
         _ => return Some(callout),
     };
-    // nats-server's place is that of the key it read last.
+    // nats-server reports the position of the last key that it read.
     f.error(map.values().next_back().unwrap_or(value), missing);
     None
 }

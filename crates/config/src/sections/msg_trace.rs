@@ -1,5 +1,5 @@
-//! `msg_trace`: where the messages of an account are traced to. Texts are those of `parseAccountMsgTrace` in nats-server's
-//! `opts.go`, its slip of the pen included.
+//! `msg_trace`: an account's destination for message traces. The error texts are those of `parseAccountMsgTrace` in
+//! nats-server's `opts.go`, including its typo.
 
 use natterjack_conf::{Kind, Value};
 use natterjack_subject::is_valid_literal;
@@ -99,7 +99,7 @@ mod tests {
     use crate::options::{MessageTrace, Options};
     use natterjack_conf::NoSource;
 
-    /// The trace destination that the account's only line makes, or the last part of its error.
+    /// Loads an account with this single line. Returns its trace settings, or the error without its position.
     fn read(line: &str) -> Result<Option<MessageTrace>, String> {
         let text = format!("accounts {{ A {{\n{line}\n}} }}");
         let loaded = crate::load(&text, "m.conf", &mut NoSource, Options::default()).map_err(|lines| {

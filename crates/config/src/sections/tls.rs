@@ -1,4 +1,4 @@
-//! A `tls` block as a whole, and the names of what it can choose from. Its keys are in `table/tls.rs`.
+//! Reads a `tls` block, and lists the supported cipher suites and curves. The keys are in `table/tls.rs`.
 
 use natterjack_conf::Value;
 
@@ -6,7 +6,7 @@ use crate::table::tls::BLOCK;
 use crate::tls::{KeyPair, Tls};
 use crate::walk::{Findings, place};
 
-/// Cipher suites by nats-server's names that exist here too; those of TLS 1.3 cannot be switched off.
+/// Supported cipher suites, by nats-server's names. Those of TLS 1.3 cannot be disabled.
 const SUITES: &[&str] = &[
     "TLS_AES_128_GCM_SHA256",
     "TLS_AES_256_GCM_SHA384",
@@ -45,7 +45,7 @@ const OTHER_CURVES: &[&str] = &[
     "SecP384r1MLKEM1024",
 ];
 
-/// Reads a block; `is_for_servers` where it is for connections between servers. As nats-server's `parseTLS`.
+/// Reads a block, like nats-server's `parseTLS`. `is_for_servers` is set for connections between servers.
 pub(crate) fn read(value: &Value, is_for_servers: bool, f: &mut Findings) -> Option<Tls> {
     let Some(map) = value.as_map() else {
         f.mismatch(value, "map[string]interface {}");
@@ -106,18 +106,18 @@ pub(crate) fn curves(key: &str, value: &Value, f: &mut Findings) -> Vec<String> 
     choice.read(key, value, f)
 }
 
-/// Names that a list may hold.
+/// The names that a list of cipher suites or curves may contain.
 struct Choice {
     known: &'static [&'static str],
     /// Names that only nats-server knows.
     foreign: &'static [&'static str],
-    /// A name's kind, for errors.
+    /// What the names are called in errors.
     noun: &'static str,
 }
 
 impl Choice {
-    /// Reads the names in a list. Those that only nats-server knows are left out with a warning, or refused if no other
-    /// is left: an empty list would allow everything.
+    /// Reads the names in a list. Names that only nats-server supports are dropped with a warning, or refused if no
+    /// other remains, since an empty list would allow everything.
     fn read(&self, key: &str, value: &Value, f: &mut Findings) -> Vec<String> {
         let Some(items) = value.as_list() else {
             f.mismatch(value, "[]interface {}");

@@ -1,4 +1,4 @@
-//! The top level of the file: hands each key to the table that has it.
+//! The top level of the file: dispatches each key to the table that declares it.
 
 use std::collections::BTreeMap;
 

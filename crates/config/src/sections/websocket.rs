@@ -1,4 +1,4 @@
-//! `websocket { }` as a whole. Its keys are in `table/websocket.rs`.
+//! Reads the `websocket` block. The keys are in `table/websocket.rs`.
 
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
@@ -23,7 +23,7 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Option<WebSocket> {
     Some(block)
 }
 
-/// Reads who its clients may be.
+/// Reads the `authorization` block for WebSocket clients.
 pub(crate) fn login(value: &Value, block: &mut WebSocket, f: &mut Findings) {
     let Some(map) = value.as_map() else {
         return f.mismatch(value, "map[string]interface {}");

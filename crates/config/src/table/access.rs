@@ -10,11 +10,11 @@ use crate::options::{Account, AccountJetStream, Authorization};
 use crate::sections::{accounts, authorization as read, mappings, msg_trace};
 use crate::walk::Findings;
 
-/// A block being read that counts as a whole or not at all.
+/// A block being read, which is dropped entirely if one of its values is invalid.
 pub(crate) struct Draft<T> {
     /// The values so far.
     pub(crate) made: T,
-    /// Whether a value was of a wrong type, after which nothing more is read.
+    /// Whether a value had the wrong type. Reading stops then.
     pub(crate) broken: bool,
 }
 
@@ -23,7 +23,7 @@ impl<T> Draft<T> {
         Self { made, broken: false }
     }
 
-    /// Puts a value in its place, or breaks off without one.
+    /// Stores `value` in its field, or marks the block as invalid if it is `None`.
     pub(crate) fn put<V>(&mut self, value: Option<V>, place: impl FnOnce(&mut T) -> &mut V) {
         match value {
             Some(value) => *place(&mut self.made) = value,
@@ -226,7 +226,7 @@ pub(crate) static RESPONSES: Section<ResponseRules> = Section {
     ],
 };
 
-/// Leaves what an account has with others to [`crate::Settings`], which [`crate::Options`] have no place for.
+/// Records `imports` or `exports` as unsupported by [`crate::Options`]. [`crate::Settings`] reads them separately.
 fn shared(key: &str, value: &Value, _: &mut Account, f: &mut Findings) {
     f.not_yet(&format!("accounts.{key}"), value);
 }
@@ -251,7 +251,7 @@ pub(crate) static ACCOUNT: Section<Account> = Section {
             reload: Reload::Live,
             about: "Users, as above.",
             read: |_, value, account, f| match value.as_list() {
-                // nats-server names no place here.
+                // nats-server reports no position here.
                 None => f.errors.push(format!(
                     "Expected users field to be an array, got {}",
                     value.go_value()

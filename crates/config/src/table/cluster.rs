@@ -160,7 +160,7 @@ pub(crate) static BLOCK: Section<Cluster> = Section {
             about: "Routes to each other server, shared by the accounts; -1 uses a single route for everything.",
             read: |_, value, c, f| match f.integer(value) {
                 Some(0) | None => {}
-                // A negative one asks for a single connection.
+                // A negative size disables pooling.
                 Some(n) => c.pool_size = usize::try_from(n).unwrap_or(0),
             },
         },

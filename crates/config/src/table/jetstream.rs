@@ -6,14 +6,14 @@ use super::{Key, Reload, Section};
 use crate::options::{Cipher, JetStream, Sync};
 use crate::sections::jetstream::{self as read, bytes, secret};
 
-/// The block itself.
+/// Keys of the block.
 pub(crate) static BLOCK: Section<JetStream> = Section {
     title: "jetstream",
     place: "jetstream { … }",
     about: "",
     keys: KEYS,
 };
-/// Limits in it.
+/// Keys of `limits`.
 pub(crate) static LIMITS: Section<JetStream> = Section {
     title: "jetstream.limits",
     place: "jetstream { limits { … } }",
@@ -28,12 +28,12 @@ pub(crate) static BATCH: Section<JetStream> = Section {
     keys: BATCH_KEYS,
 };
 
-/// Limits count at once; the log names them together.
+/// Limits are reloaded immediately, with one log line for all of them.
 const AS_LIMITS: Reload<JetStream> = Reload::Live;
-/// Requests that may wait where the file says nothing, as nats-server shows it.
+/// The request queue limit that nats-server reports when none is configured.
 const REQUESTS_SHOWN: usize = 10_000;
 
-/// Requests that may wait, as nats-server shows it.
+/// The request queue limit as nats-server reports it.
 fn requests(of: &JetStream) -> usize {
     of.request_queue_limit.unwrap_or(REQUESTS_SHOWN)
 }

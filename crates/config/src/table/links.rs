@@ -7,26 +7,26 @@ use super::{Key, Reload, Section};
 use crate::sections::links as read;
 use crate::walk::{Findings, place};
 
-/// An export or import being read: nats-server keeps stream and service apart, and refuses what belongs to the other.
+/// An export or import being read. Like nats-server, it rejects service keys on a stream and the reverse.
 #[derive(Debug, Default)]
 pub(crate) struct Draft<T> {
     pub(crate) made: T,
     /// Stream or service, once that is known.
     pub(crate) kind: Option<Kind>,
-    /// Texts for keys that only one of both has, behind the place where they stand.
+    /// Errors to report, with their positions, if the entry turns out to be of the kind that does not allow their keys.
     pub(crate) only: Vec<String>,
-    /// Whether it counts for nothing.
+    /// Whether the entry is invalid and must be dropped.
     pub(crate) broken: bool,
 }
 
 impl<T> Draft<T> {
-    /// Refuses `value`, and the whole with it.
+    /// Reports an error at `value` and marks the entry as invalid.
     pub(crate) fn refuse(&mut self, value: &Value, text: impl AsRef<str>, f: &mut Findings) {
         f.error(value, text);
         self.broken = true;
     }
 
-    /// Notes a key that only one kind has; `text` is said of the other.
+    /// Records a key that only one kind allows; `text` is the error for the other kind.
     fn note(&mut self, value: &Value, text: &str) {
         self.only.push(format!("{}: {text}", place(value)));
     }
@@ -34,7 +34,7 @@ impl<T> Draft<T> {
 
 fn token_position(value: &Value, draft: &mut Draft<Export>, f: &mut Findings) {
     match f.integer(value) {
-        // A position that no subject has is refused with the export.
+        // An out-of-range position is rejected when the export is validated.
         Some(n) => draft.made.token_position = usize::try_from(n).unwrap_or(usize::MAX),
         None => draft.broken = true,
     }
@@ -211,7 +211,7 @@ pub(crate) static IMPORT: Section<Draft<Import>> = Section {
     ],
 };
 
-/// The answers of this name.
+/// Parses the name of a response type.
 pub(crate) fn responses_named(name: &str) -> Option<Responses> {
     match name.to_lowercase().as_str() {
         "single" | "singleton" => Some(Responses::Single),

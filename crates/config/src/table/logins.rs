@@ -1,4 +1,4 @@
-//! Keys of what takes part in logins beside the server: the callout's service, and proxies.
+//! Keys of `auth_callout` and `proxies`.
 
 use natterjack_auth::jwt::callout::Callout;
 use natterjack_auth::nkey;
@@ -11,7 +11,7 @@ use super::{Key, Reload, Section};
 use crate::sections::logins as read;
 use crate::walk::Findings;
 
-/// A text that is a key of the kind that `is_valid` knows.
+/// Reads an nkey that `is_valid` accepts.
 fn key(value: &Value, what: &str, is_valid: fn(&str) -> bool, f: &mut Findings) -> Option<String> {
     let key = f.text(value)?;
     if is_valid(&key) {

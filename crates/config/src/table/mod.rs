@@ -1,5 +1,5 @@
-//! Every key of the configuration file, declared once: names, default, an example, reload class, parser and
-//! description. The reader, the rules of a reload and the reference follow from these tables. Decides nothing by itself.
+//! Every key of the configuration file, declared once with its names, default, example, reload class, parser and
+//! description. Parsing, reload checks and the reference page are driven by these tables.
 
 pub(crate) mod access;
 pub(crate) mod cluster;
@@ -27,16 +27,16 @@ pub use reference::reference;
 use crate::reload::NotReloadable;
 use crate::walk::Findings;
 
-/// Reads a value that stands under the given spelling of a key.
+/// Parses a value; the first argument is the key as it was spelt, in lower case.
 pub(crate) type Read<T> = fn(&str, &Value, &mut T, &mut Findings);
 
 /// A key of a block that is read into a `T`.
 pub(crate) struct Key<T: 'static> {
-    /// Its name, and other spellings.
+    /// Its name and aliases.
     pub(crate) names: &'static [&'static str],
     /// Default value, as it would be written; empty if there is none.
     pub(crate) default: &'static str,
-    /// Another value, as it would be written.
+    /// A non-default value, as it would be written.
     pub(crate) example: &'static str,
     /// When a changed value takes effect.
     pub(crate) reload: Reload<T>,
@@ -46,17 +46,18 @@ pub(crate) struct Key<T: 'static> {
     pub(crate) read: Read<T>,
 }
 
-/// When a changed value counts.
+/// When a changed value takes effect.
 pub(crate) enum Reload<T: 'static> {
-    /// At a reload, without a line in the log.
+    /// On reload, without a log line.
     Live,
-    /// At a reload, with what the log says of it when it changed.
+    /// On reload. The function returns the log line if the value changed.
     Told(fn(&T, &T) -> Option<String>),
-    /// After a restart: a reload that changes it is refused, by nats-server's name for it and its old and new value.
+    /// After a restart; a reload that changes it is refused. Holds nats-server's name for the option, and a function
+    /// that formats its value.
     Restart(&'static str, fn(&T) -> String),
-    /// As the text says; the rule is in `reload/`.
+    /// As the text describes; the check is in `reload/`.
     Ruled(&'static str),
-    /// Its feature is not here yet.
+    /// The feature is not supported.
     Later,
 }
 
@@ -73,7 +74,7 @@ impl<T> Reload<T> {
         Err(NotReloadable::Changed { name, old, new })
     }
 
-    /// The line in the log about a change.
+    /// The log line for a change, if there is one.
     pub(crate) fn line(&self, old: &T, new: &T) -> Option<String> {
         match self {
             Self::Told(line) => line(old, new),
@@ -86,22 +87,22 @@ impl<T> Reload<T> {
 pub(crate) struct Section<T: 'static> {
     /// Heading in the reference.
     pub(crate) title: &'static str,
-    /// Where the keys stand, with `…` for them; empty at the top level.
+    /// The enclosing blocks, with `…` in place of the keys; empty at the top level.
     pub(crate) place: &'static str,
-    /// A note on all of them.
+    /// A description of the section.
     pub(crate) about: &'static str,
     /// The keys.
     pub(crate) keys: &'static [Key<T>],
 }
 
 impl<T> Section<T> {
-    /// Whether `name` is one of the keys, in any case of letters.
+    /// Whether `name` is one of the keys, ignoring case.
     pub(crate) fn has(&self, name: &str) -> bool {
         let name = name.to_lowercase();
         self.keys.iter().any(|key| key.names.contains(&name.as_str()))
     }
 
-    /// Reads `value` if `name` is one of the keys, in any case of letters.
+    /// Reads `value` if `name` is one of the keys, ignoring case. Returns whether it is.
     pub(crate) fn read(&self, name: &str, value: &Value, into: &mut T, f: &mut Findings) -> bool {
         let name = name.to_lowercase();
         let found = self.keys.iter().find(|key| key.names.contains(&name.as_str()));
@@ -112,29 +113,29 @@ impl<T> Section<T> {
     }
 }
 
-/// Puts a value that was read in its place.
+/// Assigns `value` if it was parsed successfully.
 pub(crate) fn set<T>(into: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *into = value;
     }
 }
 
-/// A value other than 0, which nats-server takes for the default.
+/// Filters out 0, which selects the default in nats-server.
 pub(crate) fn positive<T: Default + PartialEq>(value: Option<T>) -> Option<T> {
     value.filter(|n| *n != T::default())
 }
 
-/// The line about a value that is another than before.
+/// The reload log line with the new value, if it differs from the old one.
 pub(crate) fn told<V: PartialEq + Display>(name: &str, old: &V, new: &V) -> Option<String> {
     (old != new).then(|| format!("Reloaded: {name} = {new}"))
 }
 
-/// The line about something without a short form.
+/// The reload log line for an option whose value is not printed.
 pub(crate) fn named(what: &str, changed: bool) -> Option<String> {
     changed.then(|| format!("Reloaded: {what}"))
 }
 
-/// Whether a value asks for something: switches that are off do not.
+/// Whether a value enables something, that is, is neither `false` nor 0.
 pub(crate) const fn asks(value: &Value) -> bool {
     !matches!(value.kind, Kind::Bool(false) | Kind::Integer(0))
 }

@@ -7,7 +7,7 @@ use crate::mqtt::Mqtt;
 use crate::sections::tls;
 use crate::walk::{Findings, listen};
 
-/// Reads the block. As nats-server's `parseMQTT`.
+/// Reads the block, like nats-server's `parseMQTT`.
 pub(crate) fn read(value: &Value, f: &mut Findings) -> Mqtt {
     let mut mqtt = Mqtt::default();
     let Some(map) = value.as_map() else {
@@ -23,7 +23,7 @@ pub(crate) fn read(value: &Value, f: &mut Findings) -> Mqtt {
     mqtt
 }
 
-/// A login for these clients alone.
+/// Reads the `authorization` block for MQTT clients.
 fn login(value: &Value, mqtt: &mut Mqtt, f: &mut Findings) {
     for (name, inner) in f.entries("authorization", value) {
         match name.to_lowercase().as_str() {
@@ -36,7 +36,7 @@ fn login(value: &Value, mqtt: &mut Mqtt, f: &mut Findings) {
     }
 }
 
-/// A duration, which may be negative to be refused later.
+/// Reads a duration. Negative ones are kept, and rejected at start-up.
 fn duration(key: &str, value: &Value, f: &mut Findings) -> Option<i64> {
     if let Kind::Text(_) = &value.kind {
         return f.go_duration(key, value).map(|ns| ns.0).filter(|ns| *ns != 0);

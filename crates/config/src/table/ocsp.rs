@@ -1,4 +1,4 @@
-//! Keys about the status of certificates: `ocsp`, `ocsp_cache`, and `ocsp_peer` in `tls` blocks.
+//! OCSP keys: `ocsp`, `ocsp_cache`, and `ocsp_peer` in `tls` blocks.
 
 use natterjack_conf::{Kind, Value};
 use natterjack_jsapi::Nanos;
@@ -201,10 +201,10 @@ pub(crate) static PEER: Section<PeerCheck> = Section {
     ],
 };
 
-/// Seconds as a number or a duration, in nanoseconds; `None` for negative ones, which change nothing.
+/// Converts seconds or a duration to nanoseconds. Returns `None` for negative values, which are ignored.
 ///
 /// # Errors
-/// Why a text is no duration; nothing for a value of another type.
+/// The parse error for an invalid duration, or `None` for a value of another type.
 fn seconds(value: &Value) -> Result<Option<u64>, Option<String>> {
     let parsed = match &value.kind {
         Kind::Integer(n) => return Ok(u64::try_from(*n).ok().and_then(|n| n.checked_mul(1_000_000_000))),
@@ -296,7 +296,7 @@ pub(crate) fn peer(value: &Value, f: &mut Findings) -> PeerCheck {
                     );
                 }
             }
-            // nats-server names both places.
+            // nats-server reports both positions.
             for error in f.errors.iter_mut().skip(before) {
                 *error = format!("{}: {error}", place(value));
             }

@@ -107,7 +107,7 @@ pub(crate) static TOP: Section<OperatorMode> = Section {
     ],
 };
 
-/// One text or a list of them.
+/// Reads a string or a list of strings.
 fn texts(value: &Value, name: &str, f: &mut Findings) -> Vec<String> {
     match &value.kind {
         Kind::Text(text) => vec![text.clone()],
@@ -153,10 +153,10 @@ fn resolver(value: &Value, f: &mut Findings) -> Option<Resolver> {
     None
 }
 
-/// Accounts that a cache has, unless configured otherwise.
+/// The default number of accounts in a cache resolver.
 const CACHED_MAX: usize = 1000;
 
-/// Reads where a resolver keeps its tokens: all of them, or else those that were needed.
+/// Reads the options of a full or cache resolver.
 fn folder(map: &BTreeMap<String, Value>, is_full: bool, at: &Value, f: &mut Findings) -> Option<Folder> {
     let mut folder = Folder::default();
     let duration = |name, value, f: &mut Findings| f.go_duration(name, value).map(|given| given.as_u64());
@@ -196,7 +196,7 @@ fn folder(map: &BTreeMap<String, Value>, is_full: bool, at: &Value, f: &mut Find
             }
         }
         folder.limit = folder.limit.or(Some(CACHED_MAX));
-        // A cache follows every deletion, or it would go on admitting the account's users.
+        // A cache must apply every deletion, or it would keep accepting the account's users.
         (folder.allow_delete, folder.hard_delete) = (true, true);
     }
     if folder.dir.is_empty() {
@@ -222,10 +222,10 @@ fn preload(value: &Value, mode: &mut OperatorMode, f: &mut Findings) {
     }
 }
 
-/// Checks that `token` is a bearer token: clients use it without a signature.
+/// Checks that `token` is a bearer token, since clients use it without a signature.
 ///
 /// # Errors
-/// nats-server's text.
+/// nats-server's error text.
 pub(crate) fn check_sentinel(token: &str) -> Result<(), &'static str> {
     match decode::<UserClaims>(token) {
         Err(_) => Err("default sentinel JWT not valid"),

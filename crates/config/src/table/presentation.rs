@@ -1,4 +1,4 @@
-//! Keys of the log's form, of syslog and of the console.
+//! Keys of the log format, syslog and the web console.
 
 use super::{Key, Reload, Section, positive, set, told};
 use crate::presentation::Presentation;

@@ -1,4 +1,4 @@
-//! The reference of the configuration file, written from the tables.
+//! Generates the configuration reference page from the tables.
 
 use std::fmt::Write as _;
 
@@ -56,7 +56,7 @@ fn put<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
     Ok(())
 }
 
-/// Keys in the section whose features are not here yet.
+/// Writes a row for each unsupported key of the section.
 fn put_later<T>(page: &mut String, section: &Section<T>) -> std::fmt::Result {
     let later = section
         .keys
@@ -132,7 +132,7 @@ fn write_page(page: &mut String) -> std::fmt::Result {
 #[must_use]
 pub fn reference() -> String {
     let mut page = String::new();
-    // Writing to a text cannot fail.
+    // Writing to a `String` cannot fail.
     let _fits = write_page(&mut page);
     page
 }

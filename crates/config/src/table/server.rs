@@ -43,7 +43,7 @@ pub(crate) static SECTIONS: [Section<Options>; 5] = [
     },
 ];
 
-/// A path as a reload shows it.
+/// Formats an optional path for a reload log line.
 pub(super) fn file(path: &Option<String>) -> &str {
     path.as_deref().unwrap_or_default()
 }
@@ -152,7 +152,7 @@ const LIMITS: &[Key<Options>] = &[
             told("max_connections", &shown(a), &shown(b))
         }),
         about: "Client connections at a time; 0 and -1 admit no client.",
-        // `Logins::refuses_clients` tells a configured 0 from the 0 of options without a limit.
+        // `Logins::refuses_clients` distinguishes a configured 0 from the 0 that means unlimited in `Options`.
         read: |_, value, o, f| {
             let most = f.integer(value).map(|n| u64::try_from(n).unwrap_or(0));
             set(&mut o.limits.max_connections, most);

@@ -1,4 +1,4 @@
-//! Holds defaults, examples and reload classes of the tables against the reader and the rules of a reload.
+//! Checks the defaults, examples and reload classes in the tables against the parser and the reload checks.
 
 use std::collections::HashSet;
 
@@ -7,7 +7,7 @@ use natterjack_conf::NoSource;
 use super::*;
 use crate::{Options, Settings, changes, load};
 
-/// The options of this text, without what only names the text.
+/// Loads the options from `text`, without the file name and digest.
 fn options(text: &str) -> Options {
     let loaded = load(text, "m.conf", &mut NoSource, Options::default());
     let mut options = loaded
@@ -18,7 +18,7 @@ fn options(text: &str) -> Options {
     options
 }
 
-/// Checks a table whose keys stand in `place` instead of its `…`.
+/// Checks a table by substituting each of its keys for the `…` in `place`.
 fn check<T>(section: &Section<T>, place: &str) {
     let within = |entry: &str| options(&place.replace('…', entry));
     let base = within("");
@@ -89,7 +89,7 @@ fn tables_agree_with_the_server() {
     check(&jetstream::BATCH, "jetstream { limits { batch { … } } }");
 }
 
-/// Settings of this text, without what only names the text.
+/// Loads the settings from `text`, with `options` reset except for the unsupported keys.
 fn settings(text: &str) -> Settings {
     let mut settings = Settings::default();
     let loaded = settings.load(text, "m.conf", &mut NoSource);
@@ -101,7 +101,7 @@ fn settings(text: &str) -> Settings {
     settings
 }
 
-/// As [`check`], for keys that options have no place for.
+/// Like [`check`], for keys that are not part of `Options`.
 fn check_encryption<T>(section: &Section<T>, place: &str) {
     let within = |entry: &str| settings(&place.replace('…', entry));
     let base = within("");
@@ -136,7 +136,7 @@ fn check_encryption<T>(section: &Section<T>, place: &str) {
 #[test]
 fn keys_of_tls_do_what_their_tables_say() {
     check_encryption(&tls::TOP, "debug: false\n…");
-    // Half a pair is refused.
+    // Skip `cert_file` and `key_file`, which are refused without each other.
     let keys = Section {
         title: "",
         place: "",
@@ -231,7 +231,7 @@ fn the_reference_is_that_of_the_tables() {
 fn keys_of_callout_and_proxies_do_what_their_tables_say() {
     let known = "accounts { APP {} }\n";
     check_encryption(&logins::PROXIES, &format!("{known}proxies {{ … }}"));
-    // Half a block is refused.
+    // Skip the required keys, which are always present.
     let keys = |keys| Section {
         title: "",
         place: "",
@@ -282,7 +282,7 @@ fn keys_of_websockets_do_what_their_tables_say() {
         for key in section.keys {
             let name = key.names[0];
             assert!(key.about.ends_with('.'), "{name}: {}", key.about);
-            // The port is there already, and without one nothing counts.
+            // The base configuration already sets the port, since the block is ignored without one.
             if name == "port" {
                 continue;
             }
@@ -303,7 +303,7 @@ fn keys_of_websockets_do_what_their_tables_say() {
 #[test]
 fn keys_of_operator_mode_are_read() {
     for key in operator::TOP.keys {
-        // Tokens and keys in examples are cut short.
+        // JWTs and keys in the examples are truncated.
         if key.example.contains('…') {
             continue;
         }

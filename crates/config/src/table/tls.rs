@@ -1,4 +1,4 @@
-//! Keys of `tls` blocks, and the ones beside them at the top level.
+//! Keys of `tls` blocks, and the related top-level keys.
 
 use std::collections::BTreeSet;
 
@@ -266,7 +266,7 @@ const KEYS: &[Key<Tls>] = &[
     },
 ];
 
-/// The pair that `cert_file` and `key_file` are of.
+/// The key pair that `cert_file` and `key_file` set.
 fn first(tls: &mut Tls) -> &mut KeyPair {
     if tls.certificates.is_empty() {
         tls.certificates.push(KeyPair::default());
@@ -401,7 +401,7 @@ fn handshake(key: &str, value: &Value, f: &mut Findings) -> Handshake {
     }
 }
 
-/// Whether only TLS 1.3 is left.
+/// Reads `min_version`, and returns whether it allows only TLS 1.3.
 fn min_version(key: &str, value: &Value, f: &mut Findings) -> bool {
     let text = match value.as_text() {
         Some("1.2") => return false,

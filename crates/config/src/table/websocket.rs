@@ -178,7 +178,7 @@ const KEYS: &[Key<WebSocket>] = &[
     },
 ];
 
-/// Logins of the clients of the block.
+/// Keys of the block's `authorization`.
 pub(crate) static LOGIN: Section<WebSocket> = Section {
     title: "websocket.authorization",
     place: "websocket { authorization { … } }",
@@ -216,7 +216,7 @@ pub(crate) static LOGIN: Section<WebSocket> = Section {
             about: "Seconds that a client may take to log in.",
             read: |_, value, w, f| {
                 w.auth_timeout_ns = match &value.kind {
-                    // nats-server passes over texts.
+                    // nats-server reports no error for a string.
                     Kind::Text(text) => Nanos::parse(text).map_or(0, Nanos::as_u64),
                     _ => f.timeout(value).unwrap_or(0),
                 }

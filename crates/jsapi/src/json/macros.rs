@@ -1,7 +1,7 @@
-//! One declaration per wire type: fields with their names and whether empty ones are left out give writer and reader.
+//! Macros that generate the encoder and decoder of a wire type from one declaration.
 
-/// Declares a struct with its JSON fields in the order of the wire: `name: Type => "json", keep|omit;`, optionally with
-/// the Go type's name for errors: `name: Type as "int" => …`.
+/// Declares a struct with its JSON fields in wire order: `name: Type => "json", keep|omit;`, where `omit` is Go's
+/// `omitempty`. `name: Type as "int" => …` overrides the Go type name in errors.
 macro_rules! go_struct {
     (
         $(#[$meta:meta])*
@@ -61,8 +61,8 @@ macro_rules! go_struct {
     (@go $ty:ty, $go:literal) => { $go };
 }
 
-/// Declares an enum that is a string on the wire; the first variant is the default, and may have a second text. `$refuse`
-/// makes nats-server's error for other values, also for `null`.
+/// Declares an enum that is a string on the wire. The first variant is the default and may have an alias. `$refuse`
+/// builds nats-server's error for any other value, including `null`.
 macro_rules! go_enum {
     (
         $(#[$meta:meta])*

@@ -1,7 +1,7 @@
-//! JSON as nats-server reads and writes it: Go's escapes, names in any case, and refusals in Go's words.
+//! JSON as nats-server reads and writes it: Go's escapes, case-insensitive field names, and Go's error texts.
 //!
-//! Reading is strict about types and, when asked, about unknown names; writing keeps the declared order of fields and
-//! leaves empty optional ones out.
+//! Decoding is strict about types and, optionally, about unknown fields. Encoding keeps the declared field order and
+//! omits empty optional fields.
 
 mod macros;
 pub mod parse;
@@ -18,19 +18,20 @@ pub use types::Base64;
 
 use std::fmt::Display;
 
-/// Largest text read, bytes: the largest message that a server can be configured to take, and the largest text in an archive.
+/// Maximum input size in bytes: the largest message that a server can be configured to accept, and the largest JSON
+/// document in an archive.
 pub const TEXT_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Deepest nesting accepted, as in nats-server.
+/// Maximum nesting depth, as in nats-server.
 pub const NESTING_MAX: usize = 10_000;
-/// Depth beyond which the content of lists and objects is not kept: no type of the API is as deep.
+/// Depth beyond which the contents of arrays and objects are discarded. No API type is nested that deeply.
 pub const DEPTH_MAX: usize = 64;
 
-/// Why a JSON text is refused, in nats-server's words (without the `invalid JSON: ` that API errors put before it).
+/// A JSON error with nats-server's text, without the `invalid JSON: ` prefix that API errors add.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct JsonError(pub String);
 
-/// A type that is read and written as Go would.
+/// A type that is encoded and decoded as Go would.
 pub trait GoJson {
     /// Its name in Go's error texts.
     const GO_TYPE: &'static str;
@@ -38,41 +39,41 @@ pub trait GoJson {
     fn is_empty(&self) -> bool;
     /// Appends its JSON.
     fn encode(&self, out: &mut Vec<u8>);
-    /// Reads `json` into it. What is wrong is kept in `cx`; the first error counts.
+    /// Decodes `json` into `self`. Errors are recorded in `cx`, which keeps the first.
     fn decode(&mut self, json: &Json<'_>, cx: &mut Decoding);
 }
 
-/// A type whose fields can stand in another object's place, as Go's embedded structs do.
+/// A type whose fields can be flattened into another object, like Go's embedded structs.
 pub trait GoFields {
     /// Appends its fields to an object.
     fn encode_fields(&self, object: &mut write::ObjectWriter<'_>);
-    /// Reads the field called `name`; `false` if there is none.
+    /// Decodes the field `name`. Returns `false` if there is no such field.
     fn decode_field(&mut self, name: &str, json: &Json<'_>, cx: &mut Decoding) -> bool;
 }
 
-/// State of reading one text: the first thing found wrong.
+/// The state of decoding one document, including its first error.
 #[derive(Debug)]
 pub struct Decoding {
     root: &'static str,
     strict: bool,
     error: Option<Wrong>,
-    /// Unknown names that were let pass.
+    /// Unknown fields that were ignored.
     pub unknown: Vec<String>,
 }
 
-/// Fault of a text.
+/// A decoding error.
 #[derive(Debug)]
 enum Wrong {
     Text(String),
     Kind(Mismatch),
 }
 
-/// A value of another kind than its place takes.
+/// A value whose JSON type does not match its field.
 #[derive(Debug)]
 struct Mismatch {
     found: String,
     go_type: &'static str,
-    /// The names and places around it, outermost first; found out on the way back.
+    /// The field names and array indexes leading to the value, outermost first. Filled in as decoding unwinds.
     path: Vec<String>,
     in_list: bool,
 }
@@ -94,12 +95,12 @@ impl Decoding {
         self.error.get_or_insert(wrong);
     }
 
-    /// Records that `json` cannot become a `go_type`.
+    /// Records that `json` cannot be decoded as a `go_type`.
     pub fn mismatch(&mut self, json: &Json<'_>, go_type: &'static str) {
         self.mismatch_as(json.kind().to_owned(), go_type);
     }
 
-    /// The same for a number whose value does not fit.
+    /// Records that `number` is out of range for `go_type`.
     pub fn out_of_range(&mut self, number: &str, go_type: &'static str) {
         self.mismatch_as(format!("number {number}"), go_type);
     }
@@ -113,7 +114,7 @@ impl Decoding {
         }));
     }
 
-    /// Records a text of a type's own.
+    /// Records a type-specific error message.
     pub fn custom(&mut self, text: String) {
         self.fail(Wrong::Text(text));
     }
@@ -126,7 +127,8 @@ impl Decoding {
         }
     }
 
-    /// Reads a value at `place`, a name or a number in a list. Gives the mismatch found in it, with the place in front.
+    /// Decodes a value at `place`, a field name or array index. If that produces a mismatch, prepends `place` to its
+    /// path and returns it.
     fn within(
         &mut self,
         place: impl Display,
@@ -146,8 +148,8 @@ impl Decoding {
     }
 }
 
-/// Whether a field is called `name` in a text that has `written`. As in Go, letters may be of either case, and the two signs
-/// beyond ASCII that Go takes for such letters count as them.
+/// Whether the key `written` matches the field `name`. As in Go, case is ignored, and U+017F and U+212A fold to `s` and
+/// `k`.
 #[must_use]
 pub fn is_name(written: &str, name: &str) -> bool {
     let plain = |c| match c {
@@ -159,7 +161,7 @@ pub fn is_name(written: &str, name: &str) -> bool {
         || !written.is_ascii() && written.chars().map(plain).eq(name.chars().map(plain))
 }
 
-/// Reads the object `json` into `value`.
+/// Decodes the object `json` into `value`.
 pub fn decode_object<T: GoFields + ?Sized>(
     value: &mut T,
     json: &Json<'_>,
@@ -179,11 +181,11 @@ pub fn decode_object<T: GoFields + ?Sized>(
     }
 }
 
-/// Reads a request body into a `T` called `root` in errors. An empty body is a default `T`, and several values in a row are
-/// merged.
+/// Decodes a request body into a `T`, which errors call `root`. An empty body gives a default `T`, and consecutive
+/// values are merged.
 ///
 /// # Errors
-/// [`JsonError`] in nats-server's words.
+/// [`JsonError`] with nats-server's text.
 pub fn from_request<T: GoFields + Default>(
     body: &[u8],
     root: &'static str,
@@ -196,11 +198,11 @@ pub fn from_request<T: GoFields + Default>(
     Ok(value)
 }
 
-/// Reads a request body that nats-server reads in one piece: errors do not say where, nothing may follow, and unknown names
-/// pass.
+/// Decodes a request body that nats-server unmarshals in one piece: errors have no offset, nothing may follow the
+/// value, and unknown fields are ignored.
 ///
 /// # Errors
-/// [`JsonError`] in nats-server's words.
+/// [`JsonError`] with nats-server's text.
 pub fn from_whole<T: GoFields + Default>(body: &[u8], root: &'static str) -> Result<T, JsonError> {
     let mut value = T::default();
     decode_into(&mut value, &parse::parse_whole(body)?, root, false)?;
@@ -227,10 +229,10 @@ fn decode_into<T: GoFields>(
     }
 }
 
-/// Reads a text of our own or of a server, letting unknown names pass.
+/// Decodes JSON that this crate or a server produced, ignoring unknown fields.
 ///
 /// # Errors
-/// [`JsonError`] in nats-server's words.
+/// [`JsonError`] with nats-server's text.
 pub fn from_slice<T: GoFields + Default>(text: &[u8]) -> Result<T, JsonError> {
     from_request(text, "value", false)
 }

@@ -1,5 +1,5 @@
-//! JSON values, and how texts become them: refused in the words of nats-server's decoder, bounded in size and depth, without
-//! recursion.
+//! JSON values and a non-recursive parser for them, with bounded size and depth and the error texts of nats-server's
+//! decoder.
 
 use std::borrow::Cow;
 
@@ -23,9 +23,9 @@ pub enum Json<'a> {
         /// As written, with quotes.
         raw: &'a [u8],
     },
-    /// An array, and as written. Deeper than [`DEPTH_MAX`] nothing is in it.
+    /// An array and its source text. Empty if it is nested deeper than [`DEPTH_MAX`].
     List(Vec<Self>, &'a [u8]),
-    /// An object with its fields in order, and as written. Deeper than [`DEPTH_MAX`] nothing is in it.
+    /// An object's fields in order, and its source text. Empty if it is nested deeper than [`DEPTH_MAX`].
     Object(Vec<(Cow<'a, str>, Self)>, &'a [u8]),
 }
 
@@ -60,15 +60,15 @@ impl Json<'_> {
     }
 }
 
-/// nats-server's error for a value that names none of a set.
+/// nats-server's error for a value that matches no variant of an enum.
 pub(crate) fn cannot(json: &Json<'_>) -> String {
     format!("can not unmarshal {}", quoted(json.raw()))
 }
 
-/// Reads one value; what follows it must be white space or further values, which are read and dropped.
+/// Parses one value. It may be followed by white space or further values, which are validated and dropped.
 ///
 /// # Errors
-/// [`JsonError`] in nats-server's words.
+/// [`JsonError`] with nats-server's text.
 pub fn parse(text: &[u8]) -> Result<Json<'_>, JsonError> {
     let mut all = values(text)?;
     let first = all.next().unwrap_or_else(|| Err(eof()))?;
@@ -78,10 +78,10 @@ pub fn parse(text: &[u8]) -> Result<Json<'_>, JsonError> {
     Ok(first)
 }
 
-/// Reads one value after the other, up to the first that is none.
+/// Parses consecutive values, up to and including the first error.
 ///
 /// # Errors
-/// [`JsonError`] of a text that is too large.
+/// [`JsonError`] if the input is too large.
 pub fn values(text: &[u8]) -> Result<impl Iterator<Item = Result<Json<'_>, JsonError>>, JsonError> {
     let mut reader = Reader::new(text)?;
     Ok(std::iter::from_fn(move || {
@@ -97,10 +97,10 @@ pub fn values(text: &[u8]) -> Result<impl Iterator<Item = Result<Json<'_>, JsonE
     }))
 }
 
-/// Reads the one value that `text` is.
+/// Parses `text` as exactly one value.
 ///
 /// # Errors
-/// [`JsonError`] in the words of nats-server where it reads a text in one piece.
+/// [`JsonError`] with the text that nats-server gives when it unmarshals in one piece.
 pub fn parse_whole(text: &[u8]) -> Result<Json<'_>, JsonError> {
     let mut reader = Reader::new(text)?;
     let value = reader.value().and_then(|value| {
@@ -117,10 +117,10 @@ pub fn parse_whole(text: &[u8]) -> Result<Json<'_>, JsonError> {
     })
 }
 
-/// A list or object whose end has not been read.
+/// An array or object that is not closed yet.
 struct Open<'a> {
     begin: usize,
-    /// The name in front of the value that comes next.
+    /// The key of the next value.
     name: Cow<'a, str>,
     inside: Inside<'a>,
 }
@@ -170,7 +170,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads the bracket that begins a list or an object inside of `depth` others.
+    /// Consumes the opening bracket of an array or object that is nested in `depth` others.
     fn open(&mut self, bracket: u8, depth: usize) -> Result<Open<'a>, JsonError> {
         let begin = self.at;
         self.at += 1;
@@ -186,8 +186,8 @@ impl<'a> Reader<'a> {
         Ok(Open { begin, name, inside })
     }
 
-    /// Puts `value` into the innermost open list or object (`None` when a bracket was read), and reads on to the next value.
-    /// Gives the outermost value when that is complete.
+    /// Adds `value` to the innermost open container (`None` right after an opening bracket), and advances to the next
+    /// value. Returns the outermost value once it is complete.
     fn go_on(
         &mut self,
         open: &mut Vec<Open<'a>>,
@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// In an object, reads the name of the next field and the colon behind it.
+    /// In an object, parses the next key and its colon.
     fn name(&mut self, around: &mut Open<'a>) -> Result<(), JsonError> {
         if matches!(around.inside, Inside::List(_)) {
             return Ok(());

@@ -1,8 +1,8 @@
-//! Texts between quotation marks as Go prints them in errors.
+//! Quotes strings as Go does in error messages.
 
 use std::fmt::Write as _;
 
-/// Quotes as `%q` does: printable characters stay, others are escaped, and bytes that are no UTF-8 one by one.
+/// Quotes like Go's `%q`: printable characters stay, others are escaped, and invalid UTF-8 is escaped byte by byte.
 #[must_use]
 pub fn quoted(text: impl AsRef<[u8]>) -> String {
     let mut out = String::from("\"");
@@ -21,7 +21,7 @@ pub fn quoted(text: impl AsRef<[u8]>) -> String {
     out
 }
 
-/// The first character of `text` between apostrophes, and its length in bytes.
+/// Returns the first character of `text` in single quotes, and its length in bytes.
 pub(super) fn quoted_first(text: &[u8]) -> (String, usize) {
     let chunk = text.utf8_chunks().next();
     let first = chunk.and_then(|chunk| chunk.valid().chars().next());
@@ -56,12 +56,12 @@ fn push(out: &mut String, c: char) {
     };
 }
 
-/// Whether it shows by itself. Marks that join the character before them do, which `escape_debug` knows of texts only.
+/// Whether `c` is printable. Combining marks are, but `escape_debug` only accepts them after another character.
 fn is_printable(c: char) -> bool {
     format!("a{c}").escape_debug().eq(['a', c])
 }
 
-/// Quotes as errors about times do: escapes everything but printable ASCII, byte by byte.
+/// Quotes like the errors of Go's `time` package: escapes everything but printable ASCII, byte by byte.
 pub(crate) fn quoted_time(text: &str) -> String {
     let mut out = String::from("\"");
     for byte in text.bytes() {
@@ -79,7 +79,7 @@ pub(crate) fn quoted_time(text: &str) -> String {
 mod tests {
     use super::{quoted, quoted_first, quoted_time};
 
-    /// Each as Go prints it.
+    /// The expected strings are Go's output.
     #[test]
     fn texts_are_quoted_as_go_does() {
         for (text, shown) in [

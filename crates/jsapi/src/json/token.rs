@@ -1,4 +1,4 @@
-//! The parts of JSON that hold no others: white space, strings, numbers, words. Refuses in the words of nats-server's decoder.
+//! The JSON lexer: white space, strings, numbers and literals, with the error texts of nats-server's decoder.
 
 use std::borrow::Cow;
 
@@ -6,7 +6,7 @@ use super::parse::Json;
 use super::quote::quoted_first;
 use super::{JsonError, TEXT_BYTES_MAX};
 
-/// A text and the position up to which it was read.
+/// The input and the current position.
 pub(super) struct Reader<'a> {
     pub(super) text: &'a [u8],
     pub(super) at: usize,
@@ -41,7 +41,7 @@ impl<'a> Reader<'a> {
         JsonError(format!("invalid character {shown} {place} at offset {offset}"))
     }
 
-    /// Reads a value that holds no others.
+    /// Parses a scalar value.
     pub(super) fn scalar(&mut self, first: u8) -> Result<Json<'a>, JsonError> {
         match first {
             b'"' => {
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
         ))
     }
 
-    /// Reads the string whose opening quote is at the current place.
+    /// Parses the string whose opening quote is at the current position.
     pub(super) fn string(&mut self) -> Result<Cow<'a, str>, JsonError> {
         self.at += 1;
         let start = self.at;

@@ -1,4 +1,4 @@
-//! How plain types are read and written.
+//! `GoJson` implementations for primitives and collections.
 
 use std::collections::BTreeMap;
 
@@ -128,9 +128,9 @@ impl GoJson for Base64 {
     }
 }
 
-/// A Go type name with `[]` or `*` before it. Go names are `&'static str`, so the few that occur are spelt out.
+/// The Go name of a slice of `item`. It must be a `&'static str`, so the few that occur are listed.
 const fn list_type(item: &str) -> &'static str {
-    // Only the first bytes differ among the item types in use.
+    // Strings cannot be matched in a `const fn`, so match their bytes.
     match item.as_bytes() {
         b"string" => "[]string",
         b"uint64" => "[]uint64",

@@ -31,7 +31,7 @@ pub fn text(out: &mut Vec<u8>, text: &str) {
 pub struct ObjectWriter<'a> {
     out: &'a mut Vec<u8>,
     first: bool,
-    /// A field that is written as this JSON, whatever its value.
+    /// A field whose value is replaced by this JSON.
     instead: Option<(&'a str, &'a [u8])>,
 }
 
@@ -55,7 +55,7 @@ impl<'a> ObjectWriter<'a> {
         self.out.push(b':');
     }
 
-    /// Writes a field whatever its value.
+    /// Writes a field, even if it is empty.
     pub fn field<T: GoJson + ?Sized>(&mut self, name: &str, value: &T) {
         self.name(name);
         match self.instead {
@@ -82,7 +82,7 @@ impl<'a> ObjectWriter<'a> {
         text(self.out, value);
     }
 
-    /// Writes a field whose JSON is already made.
+    /// Writes a field whose value is already encoded.
     pub fn raw(&mut self, name: &str, json: &[u8]) {
         self.name(name);
         self.out.extend_from_slice(json);
@@ -116,8 +116,8 @@ impl<'a> ObjectWriter<'a> {
     }
 }
 
-/// Reads one field of a declared struct; `name` is as the text has it, and `go_type` names integers that Go declares
-/// differently.
+/// Decodes one field of a declared struct. `name` is the key as written, and `go_type` is the field's Go type for
+/// errors.
 pub(crate) fn decode_named<T: GoJson>(
     field: &mut T,
     name: &str,
@@ -126,7 +126,7 @@ pub(crate) fn decode_named<T: GoJson>(
     go_type: &'static str,
 ) {
     let found = cx.within(name, false, |cx| field.decode(json, cx));
-    // The integer types of one width share an implementation: the declared name comes in its place.
+    // Integer types of the same width share an implementation, so substitute the declared Go name.
     if let Some(found) = found
         && found.go_type == T::GO_TYPE
     {

@@ -4,7 +4,7 @@ use crate::limits::{ARGS_MAX, SIZE_DIGITS_MAX};
 
 /// Result of a pass over a control line's arguments.
 pub(super) enum Line<'a> {
-    /// The whole line: its arguments, the raw argument text, its length as the limit counts it, and the offset behind
+    /// A complete line: its arguments, their raw text, the length that counts against the limit, and the offset after
     /// the line feed.
     Whole {
         args: Args<'a>,
@@ -12,11 +12,11 @@ pub(super) enum Line<'a> {
         counted: usize,
         end: usize,
     },
-    /// No line feed yet; so many argument bytes so far.
+    /// No line feed yet; `len` argument bytes so far.
     Partial { len: usize },
 }
 
-/// Up to [`ARGS_MAX`] arguments; `count` goes on counting beyond.
+/// The first [`ARGS_MAX`] arguments; `count` includes any further ones.
 pub(super) struct Args<'a> {
     slots: [&'a [u8]; ARGS_MAX],
     pub(super) count: usize,
@@ -36,7 +36,7 @@ impl<'a> Args<'a> {
     }
 }
 
-/// Splits the line that starts at `start` (behind the verb's separator). Separators are space, tab and CR.
+/// Splits the line from `start`, just after the verb's separator. Separators are space, tab and CR.
 #[inline]
 pub(super) fn split(input: &[u8], start: usize) -> Line<'_> {
     let mut args = Args {
@@ -88,7 +88,7 @@ pub(super) fn split(input: &[u8], start: usize) -> Line<'_> {
     }
 }
 
-/// A line with a CR in its middle: nats-server then drops the last byte before the line feed, whatever it is.
+/// Splits a line with a CR in the middle. nats-server then drops the last byte before the line feed, whatever it is.
 #[cold]
 fn resplit(input: &[u8], begin: usize, newline: usize) -> Line<'_> {
     let text = &input[begin..newline.saturating_sub(1).max(begin)];
@@ -111,7 +111,7 @@ fn resplit(input: &[u8], begin: usize, newline: usize) -> Line<'_> {
     }
 }
 
-/// The offset of the first byte at or behind `at` that is no space or tab.
+/// The offset of the first byte from `at` on that is not a space or tab.
 pub(super) fn skip_blanks(input: &[u8], mut at: usize) -> usize {
     while matches!(input.get(at), Some(b' ' | b'\t')) {
         at += 1;
@@ -129,15 +129,15 @@ pub(crate) fn size(digits: &[u8]) -> Option<usize> {
     })
 }
 
-/// The raw line behind a verb whose arguments are not split (JSON and texts).
+/// The rest of a line whose arguments are not split, such as JSON or an error text.
 pub(super) enum Raw<'a> {
-    /// Text without line end, its length as the limit counts it, and the offset behind the line feed.
+    /// The text without the line ending, the length that counts against the limit, and the offset after the line feed.
     Whole {
         text: &'a [u8],
         counted: usize,
         end: usize,
     },
-    /// No line feed yet; so many bytes so far.
+    /// No line feed yet; `len` bytes so far.
     Partial { len: usize },
 }
 

@@ -1,4 +1,5 @@
-//! The verbs a client sends. Rules and texts agree with nats-server's `client.parse`, asked by running it.
+//! Parses the operations that a client sends. Rules and error texts match the observed behaviour of nats-server's
+//! `client.parse`.
 
 use super::args::{self, Line, Raw};
 use super::{ParseError, Step, unknown};
@@ -42,7 +43,7 @@ pub enum ClientOp<'a> {
         /// The JSON text.
         json: &'a [u8],
     },
-    /// `-ERR text`: the client gives up.
+    /// `-ERR text`: the client reports a fatal error.
     Err {
         /// The text.
         text: &'a [u8],
@@ -76,7 +77,7 @@ impl<'a> Publish<'a> {
     }
 }
 
-/// Settings of a connection that limit its input. Holds no input.
+/// A stateless parser of client operations, holding the connection's limits.
 #[derive(Debug, Clone)]
 pub struct ClientParser {
     /// Longest arguments of a control line, bytes.
@@ -97,7 +98,7 @@ impl Default for ClientParser {
     }
 }
 
-/// A verb that takes arguments, and the offset where they start.
+/// The name of a client operation.
 enum Verb {
     Connect,
     Pub,
@@ -112,10 +113,10 @@ enum Verb {
 }
 
 impl ClientParser {
-    /// Looks at `input` from its start.
+    /// Parses the operation at the start of `input`.
     #[inline]
     pub fn parse<'a>(&self, input: &'a [u8]) -> Step<ClientOp<'a>> {
-        // The verb of nearly every line, in one comparison.
+        // Fast path: nearly every line is a `PUB`.
         if let Some(first) = input.first_chunk::<4>()
             && (first == b"PUB " || first == b"pub ")
         {
@@ -236,7 +237,7 @@ impl ClientParser {
         };
         let op = match (args.count, args.as_slice()) {
             (1, &[sid]) => ClientOp::Unsub { sid, max: None },
-            // A text that is no size ends the subscription now, as 0 does.
+            // An invalid count unsubscribes immediately, as 0 does.
             (2, &[sid, max]) => ClientOp::Unsub {
                 sid,
                 max: args::size(max).filter(|&m| m > 0).map(|m| m as u64),
@@ -251,7 +252,7 @@ impl ClientParser {
         Step::Op { op, len }
     }
 
-    /// A whole line of arguments, or what to answer instead.
+    /// Splits a complete line of arguments, or returns the `Step` to report instead.
     #[inline]
     fn line<'a>(
         &self,
@@ -285,7 +286,8 @@ impl ClientParser {
         }
     }
 
-    /// An unfinished line. A CR at its end may be the line's, so it does not count against the limit yet.
+    /// Handles an incomplete line. A final CR may be part of the line ending, so it does not count against the limit
+    /// yet.
     fn partial<'a>(&self, input: &[u8], len: usize) -> Step<ClientOp<'a>> {
         let counted = len - usize::from(len > 0 && input.last() == Some(&b'\r'));
         if counted > self.max_control_line {
@@ -295,7 +297,8 @@ impl ClientParser {
     }
 }
 
-/// Finds the verb. `Err(Some(at))` names the first wrong byte, `Err(None)` asks for more.
+/// Parses the verb, and returns it with the offset of its arguments. `Err(Some(at))` is the first invalid byte;
+/// `Err(None)` means that more input is needed.
 fn verb(input: &[u8]) -> Result<(Verb, usize), Option<usize>> {
     let first = input.first().ok_or(None)?.to_ascii_lowercase();
     let (word, verb): (&[u8], Verb) = match first {
@@ -331,7 +334,8 @@ fn verb(input: &[u8]) -> Result<(Verb, usize), Option<usize>> {
     }
 }
 
-/// A verb whose line is ignored up to its end. nats-server puts no limit on it; here the caller keeps the bytes, so it has one.
+/// Skips the rest of the line for a verb that ignores it. nats-server has no length limit here; we need one because the
+/// caller buffers the bytes.
 fn bare<'a>(input: &'a [u8], start: usize, op: ClientOp<'a>) -> Step<ClientOp<'a>> {
     let line = &input[start..input.len().min(start + BARE_LINE_BYTES_MAX)];
     match memchr::memchr(b'\n', line) {

@@ -1,8 +1,7 @@
-//! Bytes from a client to operations. Borrows from the input, allocates only to describe a failure, and never looks at
-//! a socket or a clock.
+//! Parsers for the client protocol. They borrow from the input and allocate only for errors.
 //!
-//! The parser keeps no bytes: the caller holds what was not consumed in one contiguous slice and calls again when more
-//! has arrived. Whatever the chunking, the same bytes give the same operations and the same failure.
+//! A parser buffers nothing: the caller keeps the unconsumed bytes in one contiguous slice and calls again when more
+//! have arrived. The same bytes give the same operations and errors, however they are split into chunks.
 
 mod args;
 mod client;
@@ -17,32 +16,31 @@ use crate::errors::ServerError;
 /// Result of parsing the start of the input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step<Op> {
-    /// A whole operation; `len` bytes of the input belong to it.
+    /// A complete operation in the first `len` bytes of the input.
     Op {
         /// The operation.
         op: Op,
         /// Bytes consumed.
         len: usize,
     },
-    /// The input is a proper beginning. `needed` is the total length of the operation from the start of the input, once
-    /// that is known (a payload is outstanding).
+    /// The input is a valid but incomplete operation.
     Incomplete {
-        /// Bytes that complete the operation, counted from the start of the input.
+        /// The total length of the operation from the start of the input, once the control line has revealed it.
         needed: Option<usize>,
     },
     /// The connection has to be closed.
     Fail(ParseError),
 }
 
-/// Why a connection's bytes are refused. Each closes the connection.
+/// A protocol violation. Each one closes the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
-    /// A byte that no verb has at this place, or a payload not followed by CR LF.
+    /// An invalid byte in a verb, or a payload not followed by CR LF.
     #[error("parser ERROR, i={at}: proto='{proto}...'")]
     UnknownOperation {
         /// Offset of the offending byte from the start of the operation.
         at: usize,
-        /// Text at that place, quoted, for the log.
+        /// A quoted excerpt from that offset, for the log.
         proto: String,
     },
     /// The arguments are longer than `max_control_line`.
@@ -77,11 +75,11 @@ impl ParseError {
     }
 }
 
-/// Bytes of an unknown operation that its error shows.
+/// Maximum length of the input excerpt in an `UnknownOperation` error.
 const SHOWN_BYTES_MAX: usize = 32;
 
 pub(crate) fn unknown<Op>(input: &[u8], at: usize) -> Step<Op> {
-    // nats-server leaves the last byte out where there are fewer than it shows.
+    // nats-server omits the last byte if the remaining input is shorter than the excerpt limit.
     let end = if at + SHOWN_BYTES_MAX > input.len() {
         input.len().saturating_sub(1)
     } else {

@@ -1,4 +1,5 @@
-//! The verbs a server sends, for clients. As strict as a client needs to be; never trusts a size beyond its limit.
+//! Parses the operations that a server sends, for clients. Only as strict as a client needs, but enforces the size
+//! limit.
 
 use super::args::{self, Line, Raw};
 use super::{ParseError, Step, unknown};
@@ -50,7 +51,7 @@ pub struct ServerParser {
 }
 
 impl ServerParser {
-    /// Looks at `input` from its start.
+    /// Parses the operation at the start of `input`.
     pub fn parse<'a>(&self, input: &'a [u8]) -> Step<ServerOp<'a>> {
         const VERBS: [&[u8]; 7] = [b"MSG ", b"HMSG ", b"INFO", b"PING", b"PONG", b"+OK", b"-ERR"];
         let mut partial = false;
@@ -91,7 +92,7 @@ impl ServerParser {
                 quote(text)
             )))
         };
-        // HMSG with a reply has five arguments, one more than the splitter keeps: the last is the rest of the text.
+        // HMSG with a reply has five arguments, one more than `Args` holds, so split the text again.
         let all: Vec<&[u8]>;
         let list = if args.count > args.as_slice().len() {
             all = text

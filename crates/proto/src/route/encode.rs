@@ -1,8 +1,9 @@
-//! Operations between servers to bytes, appended to a caller's buffer.
+//! Encodes server-to-server operations into the caller's buffer.
 
 use crate::encode::{CRLF, number};
 
-/// Sender of a line: it decides the verb, and what stands before the subject. The account is left out on a route that is for one.
+/// The origin of an operation, which determines its verb and the arguments before the subject. The account is omitted
+/// on a route dedicated to one account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sender<'a> {
     /// On a route: clients of this server.
@@ -14,12 +15,12 @@ pub enum Sender<'a> {
         /// The account.
         account: Option<&'a [u8]>,
     },
-    /// Between a leaf node and its hub: either of them.
+    /// On a leaf connection, in either direction.
     Leaf,
 }
 
 impl Sender<'_> {
-    /// Appends the first letter of the verb and the rest of it.
+    /// Appends `R` or `L`, followed by the rest of the verb.
     fn verb(self, out: &mut Vec<u8>, rest: &[u8]) {
         out.push(if matches!(self, Self::Clients(_)) {
             b'R'
@@ -29,7 +30,7 @@ impl Sender<'_> {
         out.extend_from_slice(rest);
     }
 
-    /// Appends what lines name before the subject.
+    /// Appends the origin cluster and the account, where present.
     fn scope(self, out: &mut Vec<u8>) {
         let (cluster, account) = match self {
             Self::Clients(account) => (None, account),
@@ -69,8 +70,8 @@ pub fn unsub(out: &mut Vec<u8>, sender: Sender<'_>, subject: &[u8], queue: Optio
     out.extend_from_slice(CRLF);
 }
 
-/// Appends the line before a message: `RMSG` or `LMSG`, and `HMSG` when it has headers. `queues` are the groups, each
-/// followed by a blank, of which the receiving server serves one member each.
+/// Appends a message's control line: `RMSG` or `LMSG`, or `HMSG` if it has headers. `queues` lists the queue groups,
+/// each followed by a space, to which the receiving server delivers.
 pub fn message_head(
     out: &mut Vec<u8>,
     sender: Sender<'_>,
@@ -80,7 +81,7 @@ pub fn message_head(
     headers_len: Option<usize>,
     total: usize,
 ) {
-    // Messages for leaf nodes always tell the size of the headers.
+    // An `LMSG` on a route always includes the header size.
     let headers_len = match sender {
         Sender::LeafNode { .. } => Some(headers_len.unwrap_or(0)),
         Sender::Clients(_) | Sender::Leaf => headers_len,

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::json_line::{self, is_default};
 
-/// Reaction of a server to a third server's `INFO` that was forwarded to it.
+/// What a server does with a third server's `INFO` that was forwarded to it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Gossip {
-    /// It connects, and forwards what it learns there.
+    /// Connect, and forward the `INFO` received on the new route.
     #[default]
     Default,
-    /// It connects and does not forward.
+    /// Connect, but do not forward.
     Disabled,
-    /// It connects and forwards even where it would not.
+    /// Connect and forward, even where the default would not.
     Override,
 }
 
@@ -29,7 +29,7 @@ impl Gossip {
         }
     }
 
-    /// The mode a value on the wire stands for.
+    /// The mode for a wire value.
     #[must_use]
     pub const fn from_code(code: u8) -> Self {
         match code {
@@ -40,12 +40,12 @@ impl Gossip {
     }
 }
 
-/// Purpose of an `INFO` of a cluster that does not describe the server itself.
+/// The command in a gateway `INFO` that does not describe the sending server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GatewayCommand {
-    /// Tells where another cluster is.
+    /// Announces the addresses of another cluster.
     Gossip,
-    /// Interest in an account follows: nothing else is wanted from now on.
+    /// The subscriptions of an account follow; from now on it is in interest-only mode.
     InterestBegins,
     /// The other server has sent all its interest in the account.
     InterestComplete,
@@ -62,7 +62,7 @@ impl GatewayCommand {
         }
     }
 
-    /// The command a value on the wire stands for.
+    /// The command for a wire value.
     #[must_use]
     pub const fn from_code(code: i64) -> Option<Self> {
         match code {
@@ -78,10 +78,10 @@ impl GatewayCommand {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SubjectPermission {
-    /// Filters that pass; none listed lets everything pass.
+    /// Allowed subjects; empty allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<String>,
-    /// Filters that do not.
+    /// Denied subjects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<String>,
 }
@@ -105,7 +105,7 @@ pub struct RouteInfo {
     pub proto: i32,
     /// Language and compiler version.
     pub go: String,
-    /// Host of the port for routes.
+    /// Host of the route listener.
     pub host: String,
     /// Port for routes.
     pub port: u16,
@@ -114,7 +114,7 @@ pub struct RouteInfo {
     /// Whether a route must present the cluster's user and password.
     #[serde(skip_serializing_if = "is_default")]
     pub auth_required: bool,
-    /// Whether routes speak TLS.
+    /// Whether routes use TLS.
     #[serde(skip_serializing_if = "is_default")]
     pub tls_required: bool,
     /// Largest headers plus payload of its clients, bytes.
@@ -131,7 +131,7 @@ pub struct RouteInfo {
     /// Name of its cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// Whether it generated that name at its start; then it gives way to a configured one.
+    /// Whether that name was generated at start-up, in which case a configured name overrides it.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_dynamic: bool,
     /// JetStream domain.
@@ -146,37 +146,37 @@ pub struct RouteInfo {
     /// Addresses for its leaf nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leafnode_urls: Vec<String>,
-    /// Whether it is about to stop.
+    /// Whether it is in lame duck mode.
     #[serde(skip_serializing_if = "is_default")]
     pub ldm: bool,
     /// How it compresses routes: `off`, `accept`, `s2_fast`…
     #[serde(skip_serializing_if = "String::is_empty")]
     pub compression: String,
-    /// Subjects whose interest it takes over from others.
+    /// Subjects that it imports: those for which it announces its interest to other servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub import: Option<SubjectPermission>,
-    /// Subjects whose interest it lets others know.
+    /// Subjects that it exports: those for which it accepts interest from other servers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub export: Option<SubjectPermission>,
-    /// Whether it understands interest that names the leaf node's cluster.
+    /// Whether it supports `LS+` with the leaf node's origin cluster.
     #[serde(skip_serializing_if = "is_default")]
     pub lnoc: bool,
-    /// Whether it understands the end of such interest as well.
+    /// Whether it also supports the origin cluster in `LS-`.
     #[serde(skip_serializing_if = "is_default")]
     pub lnocu: bool,
-    /// Connections it holds to each other server; 0 is one for everything.
+    /// Its number of pooled routes to each other server; 0 means a single route without pooling.
     #[serde(skip_serializing_if = "is_default")]
     pub route_pool_size: i64,
-    /// Number of this connection among them.
+    /// Index of this route in the pool.
     #[serde(skip_serializing_if = "is_default")]
     pub route_pool_idx: i64,
-    /// The one account this connection is for.
+    /// The account that this route is dedicated to.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub route_account: String,
     /// [`Gossip`] as a number.
     #[serde(skip_serializing_if = "is_default")]
     pub gossip_mode: i64,
-    /// Name of the cluster that the `INFO` is about, on a connection between clusters and where servers tell each other of one.
+    /// Name of the cluster that the `INFO` describes, on gateway connections and in gateway gossip.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway: String,
     /// Addresses of that cluster's gateways.
@@ -191,26 +191,27 @@ pub struct RouteInfo {
     /// The account that a command is for, in base64.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub gateway_cmd_payload: String,
-    /// Whether it knows replies that begin with `_GR_.`.
+    /// Whether it supports the `_GR_.` reply prefix.
     #[serde(skip_serializing_if = "is_default")]
     pub gateway_nrp: bool,
     /// Whether it sends its interest in all accounts at the start (interest-only mode).
     #[serde(skip_serializing_if = "is_default")]
     pub gateway_iom: bool,
-    /// `host:port` at which other servers with JetStream reach it. Only Natterjack sends it.
+    /// The `host:port` of its raft listener. Only Natterjack sends it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub nj_raft: String,
-    /// Whether it opens raft channels on its route and gateway ports, as [`RouteConnect::nj_raft_name`] asks. Only Natterjack sends it.
+    /// Whether it accepts raft channels on its route and gateway ports, requested by [`RouteConnect::nj_raft_name`].
+    /// Only Natterjack sends it.
     #[serde(skip_serializing_if = "is_default")]
     pub nj_raft_channels: bool,
     /// Addresses like [`Self::nj_raft`] of its cluster's other servers, by server name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub nj_peers: BTreeMap<String, String>,
-    /// Whether it keeps the one that the server with the smaller id made, of two connections made at the same time. Only
+    /// Whether, of two simultaneously opened routes, it keeps the one opened by the server with the smaller ID. Only
     /// Natterjack sends it.
     #[serde(skip_serializing_if = "is_default")]
     pub nj_first: bool,
-    /// Accounts for which it wants a connection of their own. Only Natterjack sends it.
+    /// Accounts for which it wants a dedicated route. Only Natterjack sends it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nj_accounts: Vec<String>,
     /// Whether it traces messages that come from other servers. Only Natterjack sends it; on nats-server, `proto` says so.
@@ -235,10 +236,10 @@ impl RouteInfo {
         json_line::append(out, b"INFO ", self, b" \r\n");
     }
 
-    /// Reads the JSON of an `INFO`.
+    /// Parses the JSON of an `INFO`.
     ///
     /// # Errors
-    /// When it is no JSON object or a field has another type.
+    /// If it is not a JSON object, or a field has the wrong type.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }
@@ -273,7 +274,7 @@ pub struct RouteConnect {
     pub name: String,
     /// Name of its cluster.
     pub cluster: String,
-    /// Whether the server generated that name at its start.
+    /// Whether the server generated that name at start-up.
     #[serde(skip_serializing_if = "is_default")]
     pub cluster_dynamic: bool,
     /// As in [`RouteInfo::lnoc`].
@@ -319,10 +320,10 @@ impl RouteConnect {
         json_line::append(out, b"CONNECT ", self, b"\r\n");
     }
 
-    /// Reads the JSON of a `CONNECT`.
+    /// Parses the JSON of a `CONNECT`.
     ///
     /// # Errors
-    /// When it is no JSON object or a field has another type.
+    /// If it is not a JSON object, or a field has the wrong type.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json)
     }

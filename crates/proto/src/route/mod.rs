@@ -1,6 +1,5 @@
-//! The protocol between the servers of one cluster, and between clusters. Each pair of servers holds a few connections, called
-//! routes: over them they tell each other their interest and hand each other messages. Between clusters, connections are
-//! called gateways. Sans-IO like the rest of the crate.
+//! The server-to-server protocol, sans-IO. Each pair of servers in a cluster is connected by a few routes, over which
+//! they propagate interest and forward messages. Connections between clusters are gateways.
 //!
 //! ```
 //! use natterjack_proto::Step;

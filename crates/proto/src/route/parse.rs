@@ -1,4 +1,5 @@
-//! The verbs that servers send each other on a route. Borrows from the input and keeps nothing.
+//! Parses the operations that servers exchange on routes, gateways and leaf connections. Stateless, and borrows from
+//! the input.
 
 use crate::limits::{BARE_LINE_BYTES_MAX, CONTROL_LINE_BYTES_MAX};
 use crate::parse::{ParseError, Step};
@@ -18,11 +19,11 @@ pub struct Interest<'a> {
     pub subject: &'a [u8],
     /// Queue group.
     pub queue: Option<&'a [u8]>,
-    /// Members the group has there; 1 without a group.
+    /// The number of queue group members on the other server; 1 without a group.
     pub weight: usize,
 }
 
-/// A message that another server hands over.
+/// A message forwarded by another server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Forwarded<'a> {
     /// Cluster of the leaf node it comes from, if it comes from one.
@@ -33,7 +34,7 @@ pub struct Forwarded<'a> {
     pub subject: &'a [u8],
     /// Reply subject.
     pub reply: Option<&'a [u8]>,
-    /// Queue groups of which one member each is to be served here.
+    /// The queue groups to which this server must deliver, to one member each.
     pub queues: Queues<'a>,
     /// Length of the header block at the start of `body`.
     pub headers_len: usize,
@@ -84,11 +85,11 @@ pub enum RouteOp<'a> {
     Unsub(Interest<'a>),
     /// `RMSG`, `HMSG` or `LMSG` with its payload.
     Message(Forwarded<'a>),
-    /// `A+` or `A-`: whether a cluster wants messages of an account at all.
+    /// `A+` or `A-`: whether a cluster has any interest in an account.
     Account {
         /// The account.
         account: &'a [u8],
-        /// Whether it does.
+        /// Whether it has interest.
         is_wanted: bool,
     },
     /// `PING`.
@@ -97,14 +98,15 @@ pub enum RouteOp<'a> {
     Pong,
     /// `+OK`, ignored.
     Ok,
-    /// `-ERR 'text'`: the other server gives up.
+    /// `-ERR 'text'`: the other server reports a fatal error.
     Err {
         /// The text.
         text: &'a [u8],
     },
 }
 
-/// Kind of a connection between two servers: decides whether its lines name the account, and which verbs there are.
+/// The type of a server-to-server connection, which determines the valid verbs and whether operations include the
+/// account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Scope {
     /// A route for several accounts: lines name the account.
@@ -112,16 +114,16 @@ pub enum Scope {
     Accounts,
     /// A route for one account: lines do not name it.
     OneAccount,
-    /// A gateway between two clusters: lines as on a route for several accounts, and verbs for whole accounts.
+    /// A gateway between two clusters: like a route for several accounts, plus `A+` and `A-`.
     Gateway,
-    /// A leaf node and its hub: one account, and verbs of their own.
+    /// A leaf connection: one account, and `L` verbs instead of `R` verbs.
     LeafNode,
 }
 
-/// Settings of a route that decide how it is read. Holds no input.
+/// A stateless parser of server-to-server operations, holding the connection's type and limits.
 #[derive(Debug, Clone)]
 pub struct RouteParser {
-    /// Decides what lines name, and which verbs there are.
+    /// The type of the connection.
     pub scope: Scope,
     /// Longest control line, bytes.
     pub max_control_line: usize,
@@ -139,7 +141,7 @@ impl Default for RouteParser {
     }
 }
 
-/// Verbs, and the first byte that distinguishes them.
+/// The name of a server-to-server operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verb {
     Info,
@@ -194,7 +196,7 @@ const fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t')
 }
 
-/// Takes the first word off `rest`.
+/// Removes and returns the first word of `rest`.
 fn first<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let text = rest.trim_ascii_start();
     let end = text.iter().position(|b| is_blank(*b)).unwrap_or(text.len());
@@ -203,7 +205,7 @@ fn first<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     (!word.is_empty()).then_some(word)
 }
 
-/// Takes the last word off `rest`.
+/// Removes and returns the last word of `rest`.
 fn last<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let text = rest.trim_ascii_end();
     let begin = text.iter().rposition(|b| is_blank(*b)).map_or(0, |at| at + 1);
@@ -217,7 +219,7 @@ fn size(digits: Option<&[u8]>) -> Option<usize> {
 }
 
 impl RouteParser {
-    /// Looks at `input` from its start.
+    /// Parses the operation at the start of `input`.
     pub fn parse<'a>(&self, input: &'a [u8]) -> Step<RouteOp<'a>> {
         let found = self
             .verbs()
@@ -283,7 +285,7 @@ impl RouteParser {
         })
     }
 
-    /// The account, which lines do not name on a connection that is for one.
+    /// Parses the account, which is omitted on single-account connections.
     fn account<'a>(&self, line: &mut &'a [u8]) -> Option<&'a [u8]> {
         match self.scope {
             Scope::Accounts | Scope::Gateway => first(line),
@@ -291,7 +293,7 @@ impl RouteParser {
         }
     }
 
-    /// The cluster of the leaf node that a line is from, where a route tells of it.
+    /// Parses the leaf node's origin cluster, which only the `L` verbs on a route have.
     fn origin<'a>(&self, leaf: bool, line: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
         if leaf && self.scope != Scope::LeafNode {
             return first(line).map(Some);
@@ -317,13 +319,13 @@ impl RouteParser {
         })
     }
 
-    /// The line before a message, and the size it announces.
+    /// Parses a message's control line, and returns it with the total size.
     fn message<'a>(&self, mut line: &'a [u8], leaf: bool, headers: bool) -> Option<(Forwarded<'a>, usize)> {
         let origin = self.origin(leaf, &mut line)?;
         let account = self.account(&mut line)?;
         let subject = first(&mut line)?;
         let total = size(last(&mut line))?;
-        // Only a route has sizes of headers behind this verb.
+        // `LMSG` has a header size only on a route.
         let headers = headers && !(leaf && self.scope == Scope::LeafNode);
         let headers_len = if headers { size(last(&mut line))? } else { 0 };
         let mut rest = line;

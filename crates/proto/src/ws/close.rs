@@ -1,27 +1,27 @@
-//! Close frames: why a WebSocket ends, as a number and a text.
+//! Close frames: a status code and a reason.
 
 use super::frame::{CONTROL_BYTES_MAX, FrameError, Opcode, put_control};
 
-/// Longest text behind the number, bytes.
+/// Maximum length of the reason, in bytes.
 const REASON_BYTES_MAX: usize = CONTROL_BYTES_MAX - 2;
-/// The text of a close frame is no UTF-8.
+/// The status code for a reason that is not valid UTF-8.
 const INVALID_DATA: u16 = 1007;
 
 /// A close frame that was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Close {
-    /// Its number, if it has one.
+    /// The status code, if there is one.
     pub code: Option<u16>,
-    /// The text behind it.
+    /// The reason.
     pub reason: String,
 }
 
 impl Close {
-    /// Reads the payload of a close frame. A text that is no UTF-8 is answered by a number and text that say so, as by
-    /// nats-server.
+    /// Parses the payload of a close frame. As in nats-server, a reason that is not valid UTF-8 is replaced by a code
+    /// and reason that say so.
     ///
     /// # Errors
-    /// [`FrameError`] for half a number, and for one that may not be sent.
+    /// [`FrameError`] for a one-byte payload, or a status code that may not be sent.
     pub fn parse(payload: &[u8]) -> Result<Self, FrameError> {
         let (code, reason) = match payload {
             [] => {
@@ -46,7 +46,7 @@ impl Close {
         })
     }
 
-    /// Appends the frame that answers it: the same number and text.
+    /// Appends the reply frame, which echoes the code and reason.
     pub fn answer(&self, out: &mut Vec<u8>) {
         match self.code {
             Some(code) => put_close(out, code, &self.reason),
@@ -55,7 +55,7 @@ impl Close {
     }
 }
 
-/// Appends a close frame. A text that is too long is cut.
+/// Appends a close frame, truncating a reason that is too long.
 pub fn put_close(out: &mut Vec<u8>, code: u16, reason: &str) {
     let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
     let payload = [&code.to_be_bytes()[..], reason.as_bytes()].concat();

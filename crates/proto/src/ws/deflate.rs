@@ -1,5 +1,5 @@
-//! Compression of single messages, `permessage-deflate`. Neither side remembers earlier messages, so that a connection that
-//! waits holds no memory for it.
+//! Per-message compression (`permessage-deflate`) without context takeover, so that an idle connection needs no
+//! compression state.
 
 use std::fmt;
 
@@ -7,10 +7,10 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 
 use super::frame::FrameError;
 
-/// Bytes that end each compressed message and are not sent.
+/// The trailer that ends each compressed message, and is omitted on the wire.
 pub const TAIL: [u8; 4] = [0, 0, 0xff, 0xff];
 
-/// Packs messages.
+/// Compresses messages.
 pub struct Deflater(Compress);
 
 impl fmt::Debug for Deflater {
@@ -26,12 +26,12 @@ impl Default for Deflater {
 }
 
 impl Deflater {
-    /// Appends the message that `parts` make up together; `false` when it cannot be packed, and `out` is as before.
+    /// Compresses the concatenation of `parts` and appends it. On failure, returns `false` and leaves `out` unchanged.
     pub fn pack<'a>(&mut self, parts: impl Iterator<Item = &'a [u8]> + Clone, out: &mut Vec<u8>) -> bool {
         self.0.reset();
         let start = out.len();
         let len: usize = parts.clone().map(<[u8]>::len).sum();
-        // Input that cannot be packed grows by less.
+        // Enough even for incompressible input.
         out.reserve(len + len / 8 + 64);
         let mut is_whole = true;
         for part in parts {
@@ -49,10 +49,10 @@ impl Deflater {
     }
 }
 
-/// Unpacks messages piece by piece, so that nobody can make it hold much.
+/// Decompresses messages incrementally, so that a sender cannot force a large allocation.
 pub struct Inflater {
     inner: Decompress,
-    /// Whether the message said that nothing follows.
+    /// Whether the message's deflate stream has ended.
     is_over: bool,
 }
 
@@ -72,14 +72,14 @@ impl Default for Inflater {
 }
 
 impl Inflater {
-    /// Makes it ready for the next message.
+    /// Resets the state for the next message.
     pub fn reset(&mut self) {
         self.inner.reset(false);
         self.is_over = false;
     }
 
-    /// Unpacks `input` into `output` until one of them is used up; gives how much of each was. The message ends with
-    /// [`TAIL`], which the caller puts behind it.
+    /// Decompresses `input` into `output` until either is exhausted, and returns the bytes consumed and produced. The
+    /// caller must append [`TAIL`] to the message.
     ///
     /// # Errors
     /// [`FrameError::Corrupt`].

@@ -1,21 +1,22 @@
-//! Opens a WebSocket from this side: writes the request of a server that connects, and reads the answer.
+//! The client side of the WebSocket handshake, for a server that connects to another: writes the upgrade request and
+//! checks the response.
 
 use data_encoding::BASE64;
 use httparse::{EMPTY_HEADER, Status};
 
 use super::upgrade::{EXTENSION, HEADERS_MAX, NO_MASKING, accepts};
 
-/// The status of an answer that opens a WebSocket.
+/// The HTTP status of a successful upgrade.
 const SWITCHING: u16 = 101;
 
-/// A request for a WebSocket.
+/// A WebSocket upgrade request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dial {
     /// Host and port as in the URL.
     pub host: String,
     /// Path, with its slash.
     pub path: String,
-    /// 16 random bytes; the answer has to prove that they were read.
+    /// 16 random bytes for `Sec-WebSocket-Key`.
     pub nonce: [u8; 16],
     /// Whether messages may be compressed.
     pub offers_compression: bool,
@@ -23,10 +24,10 @@ pub struct Dial {
     pub refuses_masks: bool,
 }
 
-/// An answer that opens the WebSocket.
+/// A successful upgrade response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
-    /// Length of the answer, bytes; frames follow.
+    /// Length of the response in bytes; frames follow it.
     pub len: usize,
     /// Whether messages are compressed.
     pub is_compressed: bool,
@@ -57,10 +58,10 @@ impl Dial {
         out.extend_from_slice(head.as_bytes());
     }
 
-    /// Reads the answer that `input` begins with; `None` until it is whole.
+    /// Parses the response at the start of `input`. Returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// A text in nats-server's words, when it opens no WebSocket.
+    /// nats-server's error text if the upgrade failed.
     pub fn answered(&self, input: &[u8]) -> Result<Option<Opened>, &'static str> {
         const INVALID: &str = "invalid websocket connection";
         let mut headers = [EMPTY_HEADER; HEADERS_MAX];
@@ -86,7 +87,7 @@ impl Dial {
         let extension = header("Sec-WebSocket-Extensions").unwrap_or_default();
         let mut terms = extension.split(';').map(str::trim);
         let is_compressed = self.offers_compression && terms.next() == Some(EXTENSION);
-        // Both sides have to forget earlier messages (`no_context_takeover`).
+        // Both sides must agree to `no_context_takeover`.
         let forgets = |side: &str| extension.contains(&format!("{side}_no_context_takeover"));
         if is_compressed && !(forgets("server") && forgets("client")) {
             return Err("compression negotiation error");
@@ -99,7 +100,7 @@ impl Dial {
     }
 }
 
-/// Appends the request by which an HTTP proxy connects to `host`, which has its port; `login` is a user and a password.
+/// Appends an HTTP proxy `CONNECT` request for `host`, which includes the port. `login` is a user and password.
 pub fn put_tunnel(out: &mut Vec<u8>, host: &str, login: Option<(&str, &str)>) {
     let mut head = format!("CONNECT {host} HTTP/1.1\r\nHost: {host}\r\n");
     if let Some((user, password)) = login {
@@ -110,10 +111,10 @@ pub fn put_tunnel(out: &mut Vec<u8>, host: &str, login: Option<(&str, &str)>) {
     out.extend_from_slice(head.as_bytes());
 }
 
-/// Reads a proxy's answer: its length once it is whole.
+/// Parses a proxy's response to `CONNECT`, and returns its length once it is complete.
 ///
 /// # Errors
-/// The status of a proxy that does not connect.
+/// The HTTP status if the proxy refused.
 pub fn tunnelled(input: &[u8]) -> Result<Option<usize>, String> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);

@@ -1,4 +1,4 @@
-//! Frames: headers, masks, and messages in pieces. Keeps one header and one control frame of the input at most.
+//! Frames: headers, masking and fragmentation. The decoder buffers at most one header and one control frame.
 
 use super::close::Close;
 
@@ -14,11 +14,11 @@ const MASKED: u8 = 0x80;
 /// Kind of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Opcode {
-    /// Goes on with a message.
+    /// Continues a fragmented message.
     Continuation,
-    /// Begins a message of text, which NATS treats like any other.
+    /// Begins a text message, which NATS treats like a binary one.
     Text,
-    /// Begins a message.
+    /// Begins a binary message.
     Binary,
     /// Ends the connection.
     Close,
@@ -57,7 +57,7 @@ impl Opcode {
     }
 }
 
-/// Why input is no WebSocket, in nats-server's words. The connection ends by it.
+/// A WebSocket protocol violation, with nats-server's text. It closes the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
@@ -70,31 +70,31 @@ pub enum FrameError {
     /// Reserved bits are set.
     #[error("RSV2 and RSV3 must be clear")]
     Reserved,
-    /// Compression was not agreed on.
+    /// Compression was not negotiated.
     #[error("compressed frame received without negotiated permessage-deflate")]
     Compressed,
     /// A ping, pong or close frame is too long.
     #[error("control frame length bigger than maximum allowed of {CONTROL_BYTES_MAX} bytes")]
     LongControl,
-    /// A ping, pong or close frame is in pieces.
+    /// A ping, pong or close frame is fragmented.
     #[error("control frame does not have final bit set")]
     SplitControl,
-    /// No message is open, or the bit of compressed messages is set in the middle of one.
+    /// A continuation frame without an open message, or with the compression bit set.
     #[error("invalid continuation frame")]
     Continuation,
-    /// The last message is not over.
+    /// A new message starts before the previous one has ended.
     #[error("new message started before final frame for previous message was received")]
     Unfinished,
     /// The length does not fit into 63 bits.
     #[error("invalid 64-bit payload length")]
     Length,
-    /// A close frame has one byte.
+    /// A close frame has a one-byte payload.
     #[error("close frame payload cannot be 1 byte")]
     HalfCloseCode,
-    /// A close frame has a number that may not be sent.
+    /// A close frame has a status code that may not be sent.
     #[error("invalid close status code {0}")]
     CloseCode(u16),
-    /// A compressed message cannot be unpacked.
+    /// A compressed message cannot be decompressed.
     #[error("corrupt compressed message")]
     Corrupt,
 }
@@ -103,9 +103,9 @@ pub enum FrameError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// All input is used, and more is needed.
+    /// All input was consumed, and more is needed.
     Incomplete,
-    /// The last `len` bytes that were used are a piece of a message, without their mask.
+    /// The last `len` consumed bytes are message data, unmasked in place.
     Data {
         /// Number of those bytes.
         len: usize,
@@ -114,7 +114,7 @@ pub enum Event {
         /// Whether the message ends with them.
         ends: bool,
     },
-    /// A ping: [`Decoder::payload`] has to be sent back by a pong.
+    /// A ping, whose [`Decoder::payload`] must be echoed in a pong.
     Ping,
     /// A pong.
     Pong,
@@ -125,9 +125,9 @@ pub enum Event {
 /// One step through the input.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// Bytes of the input that are used up.
+    /// Bytes of the input that were consumed.
     pub used: usize,
-    /// Their meaning.
+    /// What was decoded.
     pub event: Event,
 }
 
@@ -139,7 +139,7 @@ struct Frame {
     mask: [u8; 4],
 }
 
-/// Reads frames from input that comes in any pieces.
+/// Decodes frames from input that arrives in arbitrary chunks.
 #[derive(Debug)]
 pub struct Decoder {
     must_mask: bool,
@@ -149,14 +149,14 @@ pub struct Decoder {
     frame: Option<Frame>,
     control: [u8; CONTROL_BYTES_MAX],
     control_len: usize,
-    /// Whether a message is open, and whether that is compressed.
+    /// `Some` while a message is open, with whether it is compressed.
     message: Option<bool>,
     /// Whether the frame is the last of its message.
     is_final: bool,
 }
 
 impl Decoder {
-    /// Reads from a side that must mask its frames, and may compress its messages, or need not.
+    /// Creates a decoder. `must_mask` requires masked frames, and `may_compress` allows compressed messages.
     #[must_use]
     pub const fn new(must_mask: bool, may_compress: bool) -> Self {
         Self {
@@ -178,10 +178,10 @@ impl Decoder {
         &self.control[..self.control_len]
     }
 
-    /// Reads on in `input`, up to one event. Call it again with what is left of the input until nothing is.
+    /// Decodes `input` up to the next event. Call it again with the remaining input until that is empty.
     ///
     /// # Errors
-    /// [`FrameError`]: nothing behind it can be read.
+    /// [`FrameError`], after which no further input can be decoded.
     pub fn step(&mut self, input: &mut [u8]) -> Result<Step, FrameError> {
         let mut used = 0;
         let mut frame = loop {
@@ -247,7 +247,7 @@ impl Decoder {
         2 + wide + if self.header[1] & MASKED == 0 { 0 } else { 4 }
     }
 
-    /// The frame that the header begins, once it is whole.
+    /// Parses the buffered header. Returns the frame once the header is complete.
     fn begin(&mut self) -> Result<Option<Frame>, FrameError> {
         let [first, second, rest @ ..] = &self.header;
         if self.header_len < 2 {
@@ -312,7 +312,7 @@ impl Decoder {
     }
 }
 
-/// Refuses pings, pongs and close frames that are too long, in pieces or compressed.
+/// Rejects control frames that are too long, fragmented or compressed.
 const fn check_control(first: u8, length: u8) -> Result<(), FrameError> {
     if length as usize > CONTROL_BYTES_MAX {
         Err(FrameError::LongControl)
@@ -325,7 +325,7 @@ const fn check_control(first: u8, length: u8) -> Result<(), FrameError> {
     }
 }
 
-/// Takes the mask away, or puts it on: both are the same.
+/// XORs `payload` with `mask`, which both masks and unmasks.
 fn unmask(payload: &mut [u8], mask: [u8; 4]) {
     if mask == [0; 4] {
         return;
@@ -341,12 +341,12 @@ fn unmask(payload: &mut [u8], mask: [u8; 4]) {
     }
 }
 
-/// Appends the header of an unmasked frame that is a whole message of `len` bytes, or a control frame.
+/// Appends the header of an unmasked frame: an unfragmented message of `len` bytes, or a control frame.
 pub fn put_header(out: &mut Vec<u8>, opcode: Opcode, len: usize, compressed: bool) {
     put_length(out, opcode, compressed, len, 0);
 }
 
-/// Appends a whole frame as clients send them: its payload is under `mask`, and is `parts` together.
+/// Appends a complete masked frame, as clients send. Its payload is the concatenation of `parts`.
 pub fn put_masked<'a>(
     out: &mut Vec<u8>,
     opcode: Opcode,
@@ -379,7 +379,7 @@ fn put_length(out: &mut Vec<u8>, opcode: Opcode, compressed: bool, len: usize, m
     }
 }
 
-/// Appends control frames that [`put_control`] wrote as clients send them: each under `mask`.
+/// Appends masked copies, as clients send, of the control `frames` that [`put_control`] wrote.
 pub fn put_masked_controls(out: &mut Vec<u8>, mut frames: &[u8], mask: [u8; 4]) {
     while let [first, len, rest @ ..] = frames {
         let (payload, behind) = rest.split_at(usize::from(*len).min(rest.len()));
@@ -392,7 +392,7 @@ pub fn put_masked_controls(out: &mut Vec<u8>, mut frames: &[u8], mask: [u8; 4]) 
     }
 }
 
-/// Appends a control frame. A payload that is too long is cut.
+/// Appends a control frame, truncating a payload that is too long.
 pub fn put_control(out: &mut Vec<u8>, opcode: Opcode, payload: &[u8]) {
     let payload = &payload[..payload.len().min(CONTROL_BYTES_MAX)];
     put_header(out, opcode, payload.len(), false);

@@ -1,5 +1,5 @@
-//! WebSocket (RFC 6455) as servers speak it, sans-IO: the request that opens one, its frames, and their compression
-//! (RFC 7692). What a message holds is for others: NATS takes all of them together for one stream of bytes.
+//! WebSocket (RFC 6455) for servers, sans-IO: the upgrade handshake, frames and compression (RFC 7692). Message
+//! contents are not interpreted here: NATS treats their concatenation as one byte stream.
 //!
 //! ```
 //! use natterjack_proto::ws::{Decoder, Event, Opcode, put_header};
@@ -7,7 +7,7 @@
 //! let mut sent = Vec::new();
 //! put_header(&mut sent, Opcode::Binary, 4, false);
 //! sent.extend_from_slice(b"PING");
-//! // Servers need not mask what they say.
+//! // Servers need not mask their frames.
 //! let mut decoder = Decoder::new(false, false);
 //! let step = decoder.step(&mut sent).unwrap();
 //! assert_eq!(step.event, Event::Data { len: 4, compressed: false, ends: true });

@@ -1,4 +1,4 @@
-//! Frames and requests as clients send them, and as they must not.
+//! Tests of valid and invalid frames and upgrade requests from clients.
 
 use proptest::prelude::*;
 
@@ -24,7 +24,7 @@ fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// The bytes of all messages in `input`, which comes in pieces of `size`, and the events between them.
+/// Decodes `input` in chunks of `size` bytes. Returns the message data and the other events.
 fn read(decoder: &mut Decoder, input: &[u8], size: usize) -> Result<(Vec<u8>, Vec<Event>), FrameError> {
     let (mut data, mut events) = (Vec::new(), Vec::new());
     for piece in input.to_vec().chunks_mut(size) {

@@ -1,5 +1,5 @@
-//! The HTTP request that opens a WebSocket, and the answers to it: those of nats-server, which are in part those of Go's
-//! HTTP server. Origins and paths are for the caller to judge.
+//! The server side of the WebSocket handshake: the HTTP upgrade request and its responses. The responses match
+//! nats-server's, some of which come from Go's HTTP server. The caller checks the origin and the path.
 
 use std::borrow::Cow;
 
@@ -7,32 +7,32 @@ use data_encoding::BASE64;
 use httparse::{EMPTY_HEADER, Error as HttpError};
 use sha1::{Digest as _, Sha1};
 
-/// More headers than browsers and proxies send together.
+/// Maximum headers in a response; more than browsers and proxies send together.
 pub(super) const HEADERS_MAX: usize = 128;
-/// Headers of a request, at most. A proxy may give each cookie a header of its own.
+/// Maximum headers in a request. A proxy may send each cookie in its own header.
 const REQUEST_HEADERS_MAX: usize = 4096;
-/// Put behind the key of a client, as RFC 6455 says.
+/// The GUID that RFC 6455 appends to the client's key.
 const SALT: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// Bytes of a key.
+/// Length of a decoded `Sec-WebSocket-Key`.
 const KEY_BYTES: usize = 16;
 pub(super) const EXTENSION: &str = "permessage-deflate";
 pub(super) const NO_MASKING: &str = "Nats-No-Masking";
 
-/// A status of HTTP.
+/// An HTTP error status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Status {
-    /// The request makes no sense.
+    /// The request is invalid.
     BadRequest,
     /// The page's origin is not allowed.
     Forbidden,
     /// Nothing is served at this path.
     NotFound,
-    /// The request is no GET.
+    /// The method is not GET.
     MethodNotAllowed,
     /// The headers are too long.
     HeadersTooLarge,
-    /// The version of HTTP is another.
+    /// The HTTP version is not supported.
     VersionNotSupported,
 }
 
@@ -49,19 +49,19 @@ impl Status {
     }
 }
 
-/// Why no WebSocket is opened.
+/// Why an upgrade request is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// The status.
     pub status: Status,
-    /// The reason: for the log, or for the client where the request could not even be read.
+    /// The reason. It is logged, or sent to the client if the request could not be parsed.
     pub why: Cow<'static, str>,
-    /// Whether the request could be read, so that another may follow it.
+    /// Whether the request could be parsed, so that another may follow it.
     pub is_readable: bool,
 }
 
 impl Refusal {
-    /// Refuses a request that could be read.
+    /// Rejects a request that could be parsed.
     #[must_use]
     pub fn new(status: Status, why: impl Into<Cow<'static, str>>) -> Self {
         Self {
@@ -79,7 +79,8 @@ impl Refusal {
         }
     }
 
-    /// Appends the answer to `request`, if that could be read; `date` is the time as HTTP writes it.
+    /// Appends the error response. `request` is `None` if it could not be parsed; `date` is the current time in HTTP
+    /// format.
     pub fn encode(&self, request: Option<&Request<'_>>, date: &str, out: &mut Vec<u8>) {
         const KIND: &str = "Content-Type: text/plain; charset=utf-8\r\n";
         let status = self.status.text();
@@ -109,7 +110,7 @@ impl Refusal {
     }
 }
 
-/// A request.
+/// A parsed HTTP request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request<'a> {
     /// Length of the request, bytes.
@@ -121,10 +122,10 @@ pub struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Reads the request that `input` begins with; `None` until it is whole.
+    /// Parses the request at the start of `input`. Returns `None` if it is incomplete.
     ///
     /// # Errors
-    /// [`Refusal`]; nothing that follows can be read then.
+    /// [`Refusal`], after which no further input can be parsed.
     pub fn read(input: &'a [u8]) -> Result<Option<Self>, Refusal> {
         let lines = input.split(|byte| *byte == b'\n').take(REQUEST_HEADERS_MAX);
         let mut headers = vec![EMPTY_HEADER; lines.count()];
@@ -148,13 +149,13 @@ impl<'a> Request<'a> {
         Ok(Some(request))
     }
 
-    /// Path without what follows a `?`.
+    /// The path, without query or fragment.
     #[must_use]
     pub fn path(&self) -> &'a str {
         self.target.split(['?', '#']).next().unwrap_or_default()
     }
 
-    /// The first header called `name`, if it is a text.
+    /// The first UTF-8 value of the header `name`.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&'a str> {
         self.texts(name).next()
@@ -179,7 +180,7 @@ impl<'a> Request<'a> {
         words.any(|listed| listed.trim().eq_ignore_ascii_case(word))
     }
 
-    /// The cookie called `name`; of several the last, as in nats-server.
+    /// The cookie `name`. If it is repeated, the last one wins, as in nats-server.
     #[must_use]
     pub fn cookie(&self, name: &str) -> Option<&'a str> {
         // Other applications' cookies need not be UTF-8.
@@ -208,8 +209,8 @@ impl<'a> Request<'a> {
         has_body || self.is_old() || self.lists("Connection", "close")
     }
 
-    /// Whether the client can take compressed messages. An offer that limits the server's window is declined, since such a
-    /// client may be unable to read them.
+    /// Whether the client offers compression. An offer that limits the server's window is declined, since such a client
+    /// may be unable to decompress our messages.
     #[must_use]
     pub fn offers_compression(&self) -> bool {
         let mut offers = self
@@ -232,10 +233,10 @@ impl<'a> Request<'a> {
         self.header(NO_MASKING) == Some("true")
     }
 
-    /// Checks everything but path and origin, and gives the key that has to be answered.
+    /// Validates everything but the path and origin, and returns the `Sec-WebSocket-Key`.
     ///
     /// # Errors
-    /// [`Refusal`] in nats-server's words.
+    /// [`Refusal`] with nats-server's text.
     pub fn check(&self) -> Result<&'a str, Refusal> {
         let bad = |why: &'static str| Err(Refusal::new(Status::BadRequest, why));
         if self.method != "GET" {
@@ -275,24 +276,24 @@ fn unreadable(error: HttpError) -> Refusal {
     }
 }
 
-/// Facts that both sides of a WebSocket agree on.
+/// The options negotiated in the handshake.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Terms<'a> {
     /// Whether messages are compressed.
     pub is_compressed: bool,
     /// Whether frames need no masks.
     pub is_unmasked: bool,
-    /// The protocol inside, where it has a name.
+    /// The subprotocol, if there is one.
     pub protocol: Option<&'a str>,
 }
 
-/// The proof that a request with this key was read.
+/// Computes the `Sec-WebSocket-Accept` value for `key`.
 pub(super) fn accepts(key: &str) -> String {
     let digest = Sha1::new().chain_update(key).chain_update(SALT).finalize();
     BASE64.encode(&digest)
 }
 
-/// Appends the answer that opens a WebSocket for a client with this key. `own` headers come behind the usual ones.
+/// Appends the response that accepts an upgrade request with this `key`. `extra_headers` follow the standard ones.
 pub fn accept(key: &str, terms: &Terms<'_>, own: &[(String, String)], out: &mut Vec<u8>) {
     let accepted = accepts(key);
     let mut head = format!(

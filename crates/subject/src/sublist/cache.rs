@@ -1,5 +1,5 @@
-//! Bounded cache of match results, keyed by literal subject. Forgets what a change of the table makes wrong, and nothing
-//! else.
+//! A bounded cache of match results, keyed by literal subject. A table change invalidates only the results that it
+//! affects.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +11,9 @@ use super::{MatchSet, Stats};
 use crate::matches::matches;
 use crate::token::is_literal;
 
-/// Results kept at most; nats-server keeps as many.
+/// Maximum cached results, as in nats-server.
 pub(super) const ENTRIES_MAX: usize = 1024;
-/// Results left after the cache was full.
+/// Results kept when a full cache is swept.
 const ENTRIES_SWEPT: usize = 256;
 
 const _: () = assert!(ENTRIES_SWEPT < ENTRIES_MAX);
@@ -61,7 +61,7 @@ impl<S> Cache<S> {
         map.insert(subject.into(), Arc::clone(found));
     }
 
-    /// Forgets the results that a change on `filter` concerns.
+    /// Removes the results that a change to subscriptions on `filter` affects.
     pub(super) fn invalidate(&self, filter: &[u8]) {
         let mut map = self.lock();
         if map.is_empty() {

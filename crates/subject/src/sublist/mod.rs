@@ -1,7 +1,7 @@
-//! The routing table: finds the subscribers of a subject. A trie over tokens with wildcards, queue groups and a bounded cache
-//! of results. One owner changes it, many read it. Matching neither recurses nor allocates beyond the caller's result.
+//! The routing table, which finds the subscribers of a subject: a token trie with wildcards, queue groups and a bounded
+//! result cache.
 //!
-//! One owner changes it, many read it. Matching neither recurses nor allocates beyond the caller's result.
+//! It has one writer and many readers. Matching does not recurse, and allocates only for the caller's result.
 
 mod cache;
 mod node;
@@ -18,13 +18,13 @@ use trie::Trie;
 use crate::subject::SubjectError;
 use crate::token::is_valid_subject;
 
-/// Something that listens on a subject.
+/// An entry of the table, subscribed to a subject.
 pub trait Subscriber: Clone {
-    /// Tells two subscribers on one subject apart.
+    /// Distinguishes subscribers on the same subject.
     type Id: Eq + Hash + Copy;
     /// Its identity.
     fn id(&self) -> Self::Id;
-    /// The subject or filter it listens on.
+    /// The subject or filter that it subscribes to.
     fn subject(&self) -> &[u8];
     /// The queue group it belongs to, if any.
     fn queue(&self) -> Option<&[u8]>;
@@ -58,7 +58,7 @@ impl<S> Default for MatchSet<S> {
 }
 
 impl<S> MatchSet<S> {
-    /// Whether nobody matches.
+    /// Whether there are no receivers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.plain.is_empty() && self.queues.is_empty()
@@ -71,7 +71,7 @@ impl<S> MatchSet<S> {
     }
 }
 
-/// Figures for `/subsz`.
+/// Statistics for `/subsz`.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Stats {
     /// Subscriptions.
@@ -86,7 +86,7 @@ pub struct Stats {
     pub num_matches: u64,
     /// Share of lookups answered by the cache, 0 to 1.
     pub cache_hit_rate: f64,
-    /// Most subscribers in a cached result.
+    /// Maximum subscribers in a cached result.
     pub max_fanout: usize,
     /// Mean subscribers of the cached results.
     pub avg_fanout: f64,
@@ -146,7 +146,7 @@ impl<S: Subscriber> Sublist<S> {
         Ok(())
     }
 
-    /// Takes a subscriber away; `false` if it was not there.
+    /// Removes a subscriber. Returns `false` if it was not present.
     pub fn remove(&mut self, subscriber: &S) -> bool {
         if !self.trie.remove(subscriber) {
             return false;
@@ -159,7 +159,7 @@ impl<S: Subscriber> Sublist<S> {
         true
     }
 
-    /// Takes many subscribers away at once, as when a connection closes; returns how many were there.
+    /// Removes many subscribers at once, as when a connection closes. Returns how many were present.
     pub fn remove_batch(&mut self, subscribers: &[S]) -> usize {
         // Checking the cache for each of very many subjects costs more than filling it again.
         let clear = subscribers.len() > cache::ENTRIES_MAX / 16;
@@ -180,7 +180,7 @@ impl<S: Subscriber> Sublist<S> {
         removed
     }
 
-    /// Receivers of a message on `subject`, remembered for next time.
+    /// The receivers of a message on `subject`, using the cache if it is enabled.
     pub fn matches(&self, subject: &[u8]) -> Arc<MatchSet<S>> {
         self.matches.fetch_add(1, Ordering::Relaxed);
         let Some(cache) = &self.cache else {
@@ -211,13 +211,13 @@ impl<S: Subscriber> Sublist<S> {
         self.trie.has_interest(subject)
     }
 
-    /// Changes whenever the table does.
+    /// A counter that increases with every change to the table.
     #[must_use]
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }
 
-    /// The generation, to be watched without holding the table.
+    /// A handle for reading the generation without locking the table.
     #[must_use]
     pub fn generation_handle(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.generation)
@@ -229,7 +229,7 @@ impl<S: Subscriber> Sublist<S> {
         self.trie.len()
     }
 
-    /// Whether nobody listens.
+    /// Whether there are no subscribers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.trie.len() == 0
@@ -240,13 +240,13 @@ impl<S: Subscriber> Sublist<S> {
         self.trie.all(visit);
     }
 
-    /// Calls `visit` for every subscriber whose subject overlaps with `filter`. Of the others only those are looked at that
-    /// begin alike.
+    /// Calls `visit` for every subscriber whose subject overlaps `filter`. Only the branches of the trie that can
+    /// overlap are traversed.
     pub fn overlapping(&self, filter: &[u8], visit: &mut dyn FnMut(&S)) {
         self.trie.overlapping(filter, visit);
     }
 
-    /// Figures for monitoring.
+    /// Statistics for monitoring.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let matches = self.matches.load(Ordering::Relaxed);

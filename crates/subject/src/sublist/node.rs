@@ -1,4 +1,4 @@
-//! A node of the trie: subscribers whose filter ends here, alone or in queue groups. Does not know its parent.
+//! A trie node, with the plain and queue subscribers whose filter ends there. It has no parent pointer.
 
 use smallvec::SmallVec;
 
@@ -38,14 +38,14 @@ impl<S> Node<S> {
         }
     }
 
-    /// Whether nothing needs it.
+    /// Whether the node has no subscribers and no children.
     pub(super) fn is_bare(&self) -> bool {
         self.plain.is_empty() && self.groups.is_none() && self.next == NONE
     }
 }
 
 impl<S: Subscriber> Node<S> {
-    /// Takes `subscriber` away; `false` if it is not here.
+    /// Removes `subscriber`. Returns `false` if it is not in this node.
     pub(super) fn take(&mut self, subscriber: &S) -> bool {
         let id = subscriber.id();
         let Some(queue) = subscriber.queue() else {

@@ -1,4 +1,4 @@
-//! The table against a list that is searched by brute force.
+//! Tests of the table, including against a brute-force model.
 
 use proptest::prelude::*;
 

@@ -13,9 +13,9 @@ use super::{MatchSet, QueueMatch, Subscriber};
 use crate::token::{FULL, PARTIAL};
 
 const ROOT: u32 = 0;
-/// Free nodes up to which nothing is given back.
+/// The trie is not compacted while it has at most this many free nodes.
 const FREE_NODES_MAX: usize = 4_096;
-/// Nodes for each one in use beyond which the free ones are given back.
+/// The trie is compacted when only about one node in this many is in use.
 const SPARSE: usize = 8;
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ impl<S> Default for Trie<S> {
     }
 }
 
-/// A place in the trie still to be visited: a level, and the offset of the token to look up there.
+/// A stack of positions still to visit: a level, and the offset of the token to look up there.
 type Pending = SmallVec<[(u32, usize); 16]>;
 
 fn index(n: u32) -> usize {
@@ -185,8 +185,8 @@ impl<S: Subscriber> Trie<S> {
         free > FREE_NODES_MAX && free >= self.nodes.len() / SPARSE * (SPARSE - 1)
     }
 
-    /// Builds the trie anew from the remaining subscribers, which frees the memory of the others. This happens after so many
-    /// removals that each one bears a small part of the cost.
+    /// Rebuilds the trie from the remaining subscribers to release memory. It takes many removals to trigger this, so
+    /// the amortized cost is small.
     fn compact(&mut self) {
         let old = std::mem::take(self);
         for node in old.nodes {
@@ -198,7 +198,7 @@ impl<S: Subscriber> Trie<S> {
         }
     }
 
-    /// Gives back nodes and levels that the removal left empty, from the end of the path upwards.
+    /// Frees the nodes and levels that a removal left empty, from the end of the path upwards.
     fn prune(&mut self, path: &[(u32, u32)]) {
         for &(level, node) in path.iter().rev() {
             if !self.nodes[index(node)].is_bare() {
@@ -288,14 +288,14 @@ impl<S: Subscriber> Trie<S> {
         self.nodes.iter().for_each(|node| node.each(visit));
     }
 
-    /// Calls `visit` for every subscriber whose subject and `filter` have a subject in common.
+    /// Calls `visit` for every subscriber whose subject overlaps `filter`.
     pub(super) fn overlapping(&self, filter: &[u8], visit: &mut dyn FnMut(&S)) {
         let tokens: SmallVec<[&[u8]; 16]> = crate::token::tokens(filter).collect();
         let mut pending = Pending::new();
         pending.push((ROOT, 0));
         while let Some((level, at)) = pending.pop() {
             let here = &self.levels[index(level)];
-            // Behind `>` everything overlaps, however long it is.
+            // After `>`, subjects of any length overlap.
             let token = tokens.get(at).copied().unwrap_or(FULL);
             let is_any = token == PARTIAL || token == FULL;
             let literal = if is_any {

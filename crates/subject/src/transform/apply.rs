@@ -1,11 +1,11 @@
-//! Carries a transform out on one subject.
+//! Applies a transform to a subject.
 
 use smallvec::SmallVec;
 
 use super::{Part, Transform};
 use crate::matches::matches;
 
-/// FNV-1a, 32 bit: what nats-server partitions by.
+/// 32-bit FNV-1a, the hash that nats-server uses for partitions.
 #[must_use]
 pub(super) fn fnv1a<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     pieces.into_iter().flatten().fold(0x811c_9dc5, |hash: u32, byte| {
@@ -13,14 +13,14 @@ pub(super) fn fnv1a<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     })
 }
 
-/// The subject at hand and its tokens.
+/// The input subject and its tokens.
 struct Seen<'a> {
     subject: &'a [u8],
     tokens: &'a [&'a [u8]],
 }
 
 impl Transform {
-    /// The subject that `subject` becomes; `None` when the source does not match it.
+    /// Transforms `subject`. Returns `None` if it does not match the source.
     pub fn apply(&self, subject: &[u8], random: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
         if !matches(subject, &self.source) {
             return None;

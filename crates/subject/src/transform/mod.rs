@@ -1,6 +1,6 @@
-//! Subject mappings and transforms: `foo.*` to `bar.{{partition(3,1)}}` and the like. Randomness is an argument.
+//! Subject mappings and transforms, such as `foo.*` to `bar.{{partition(3,1)}}`. The caller supplies the randomness.
 //!
-//! Functions, what is accepted and the error texts are nats-server's (asked with `-t` on `mappings`).
+//! The functions, accepted syntax and error texts match what `nats-server -t` reports for `mappings`.
 
 mod apply;
 mod parse;
@@ -11,7 +11,7 @@ use crate::token::{is_literal, is_valid_subject};
 /// Why a transform is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransformError {
-    /// Source or destination is no valid subject, or their wildcards do not fit.
+    /// The source or destination is not a valid subject, or their wildcards do not match.
     #[error("invalid subject")]
     Subject,
     /// An empty token in the destination, or one with white space.
@@ -43,11 +43,12 @@ impl From<SubjectError> for TransformError {
     }
 }
 
-/// Result of one token of the destination.
+/// How one token of the destination is produced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Part {
     Literal(Box<[u8]>),
-    /// Text of a source wildcard, counted from 1; here and below 0 is the first token of the subject, as on nats-server.
+    /// The token matched by a source wildcard, counted from 1. Here and below, 0 is the subject's first token, as in
+    /// nats-server.
     Wildcard(usize),
     /// Hash of source wildcards (all of the subject, when empty) modulo a count.
     Partition(u32, Vec<usize>),
@@ -63,7 +64,7 @@ enum Part {
     Rest,
 }
 
-/// A rule that turns subjects matching a source into others.
+/// A rule that rewrites the subjects matching a source filter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transform {
     source: Box<[u8]>,
@@ -120,7 +121,7 @@ impl Transform {
         &self.destination
     }
 
-    /// Whether the outcome depends on chance, so that it must not be remembered.
+    /// Whether the result is random, and so must not be cached.
     #[must_use]
     pub fn is_random(&self) -> bool {
         self.parts.iter().any(|p| matches!(p, Part::Random(_)))
@@ -130,9 +131,9 @@ impl Transform {
 /// One weighted destination of a mapping.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Weighted {
-    /// The rule.
+    /// The transform.
     pub transform: Transform,
-    /// Share of messages, percent.
+    /// Percentage of messages.
     pub weight: u8,
     /// Only in the cluster of this name, if not empty.
     pub cluster: String,
@@ -141,19 +142,19 @@ pub struct Weighted {
 /// Why a mapping is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MappingError {
-    /// One of its destinations.
+    /// A destination is invalid.
     #[error(transparent)]
     Transform(#[from] TransformError),
-    /// Above 100 in a cluster.
+    /// The weights for a cluster add up to more than 100.
     #[error("total weight needs to be <= 100")]
     Weight,
-    /// Twice the same destination.
+    /// A destination is listed twice.
     #[error("duplicate entry for {0:?}")]
     Duplicate(String),
 }
 
-/// A mapping of an account: messages on `source` go to one of the destinations by weight; what the weights leave over
-/// keeps its subject.
+/// A subject mapping of an account. Messages on `source` go to one of the destinations, chosen by weight. If the
+/// weights add up to less than 100, the remaining messages keep their subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mapping {
     source: Box<[u8]>,
@@ -190,7 +191,7 @@ impl Mapping {
                 return Err(MappingError::Weight);
             }
         }
-        // A wildcard source that maps all messages to nowhere else keeps its own subject for the remainder.
+        // The share that the weights leave over needs no entry: `apply` returns `None` for it.
         Ok(Self {
             source: source.as_bytes().into(),
             literal: is_literal(source.as_bytes()),
@@ -210,7 +211,7 @@ impl Mapping {
         &self.destinations
     }
 
-    /// Whether the mapping concerns `subject`.
+    /// Whether the source matches `subject`.
     #[must_use]
     pub fn matches(&self, subject: &[u8]) -> bool {
         if self.literal {
@@ -226,7 +227,7 @@ impl Mapping {
         self.destinations.iter().any(|w| !w.cluster.is_empty())
     }
 
-    /// Whether the outcome depends on chance.
+    /// Whether the result is random.
     #[must_use]
     pub fn is_random(&self) -> bool {
         match self.destinations.as_slice() {
@@ -249,7 +250,7 @@ impl Mapping {
         self.destinations.iter().filter(move |w| w.cluster == wanted)
     }
 
-    /// The subject a message goes to instead of `subject`; `None` keeps it, unless [`Self::drops_rest`].
+    /// Maps `subject`. `None` means that the message keeps its subject, or is dropped if [`Self::drops_rest`].
     pub fn apply(&self, subject: &[u8], cluster: &str, random: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
         let draw = random() % 100;
         let mut below = 0;

@@ -1,9 +1,9 @@
-//! Reads the destination of a transform. Accepts and refuses what nats-server does.
+//! Parses the destination of a transform, accepting exactly what nats-server does.
 
 use super::apply::fnv1a;
 use super::{Part, TransformError};
 
-/// A function's name in lower case, as nats-server's patterns spell it with either case of each word's first letter.
+/// The function names. As in nats-server, the first letter of each word may be in either case.
 const NAMES: &[&str] = &[
     "wildcard",
     "partition",
@@ -33,7 +33,7 @@ pub(super) fn destination(destination: &str, wildcards: usize) -> Result<Vec<Par
     tokens.into_iter().map(|token| part(token, wildcards)).collect()
 }
 
-/// Tokens at dots, but not at dots inside `{{…}}` (a separator argument may be one).
+/// Splits at dots, except inside `{{…}}`, where a separator argument may be a dot.
 fn split_tokens(destination: &str) -> Vec<&str> {
     let mut tokens = Vec::new();
     let (mut start, mut at, mut inside) = (0, 0, false);
@@ -64,7 +64,7 @@ fn part(token: &str, wildcards: usize) -> Result<Part, TransformError> {
         && let Ok(n) = digits.parse::<usize>()
     {
         return match n {
-            // Without any wildcard nats-server does not say which one is meant.
+            // If the source has no wildcards, nats-server omits the index from the error.
             _ if wildcards == 0 => Err(TransformError::IndexOutOfRange(token.to_owned())),
             n if n > wildcards => Err(TransformError::IndexOutOfRange(format!("{token}: [{n}]"))),
             n => Ok(Part::Wildcard(n)),
@@ -107,7 +107,7 @@ fn function(token: &str, inner: &str, wildcards: usize) -> Result<Part, Transfor
     }
 }
 
-/// Whether `name` is `known` with any case of the letters that begin its words.
+/// Whether `name` equals `known`, ignoring the case of each word's first letter.
 fn same_name(name: &str, known: &str) -> bool {
     let mut word_start = true;
     name.len() == known.len()
@@ -145,7 +145,7 @@ impl Call<'_> {
             .map_err(|_| self.invalid())
     }
 
-    /// The n-th argument as a wildcard of the source; 0, which stands for the subject's first token, for what is below.
+    /// Parses argument `n` as the index of a source wildcard. Negative values become 0, the subject's first token.
     fn index(&self, n: usize) -> Result<usize, TransformError> {
         let value: i64 = self.args[n].trim().parse().map_err(|_| self.invalid())?;
         if self.wildcards == 0 {
@@ -175,7 +175,7 @@ impl Call<'_> {
             for n in arguments {
                 self.integer(n)?;
             }
-            // nats-server takes every index there, and hashes nothing.
+            // Without wildcards, nats-server accepts any index and hashes the empty string.
             let constant = fnv1a([]).checked_rem(buckets).unwrap_or(0);
             return Ok(Part::Literal(constant.to_string().as_bytes().into()));
         }
@@ -200,7 +200,7 @@ impl Call<'_> {
         self.count(2)?;
         let size = self.integer(1);
         let index = match self.index(0) {
-            // nats-server names the form of an argument first, of two faults.
+            // If both arguments are invalid, nats-server reports the malformed one.
             Err(TransformError::IndexOutOfRange(_)) if size.is_err() => return Err(self.invalid()),
             index => index?,
         };

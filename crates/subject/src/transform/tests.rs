@@ -1,4 +1,4 @@
-//! Each function, and nats-server's words for each refusal.
+//! Tests of each mapping function, and of nats-server's error texts.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests of questions and answers, with a service that the tests play.
+//! Tests of callout requests and responses, with a mock service.
 
 use data_encoding::BASE64URL_NOPAD;
 use nkeys::{KeyPair, KeyPairType, XKey};
@@ -23,14 +23,14 @@ fn sign(signer: &KeyPair, claims: Value) -> String {
     encode(signer, claims).unwrap()
 }
 
-/// Answer of a service, and the client it is about.
+/// A mock callout response, with the user JWT inside it.
 struct Answer {
     signer: KeyPair,
-    /// Fields that replace the response's own.
+    /// Overrides for the response's claims.
     response: Value,
-    /// Fields that replace the user's own.
+    /// Overrides for the user's top-level claims.
     user: Value,
-    /// The user's fields in `nats`.
+    /// Overrides for the user's `nats` claims.
     rights: Value,
 }
 

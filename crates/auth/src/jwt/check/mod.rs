@@ -1,4 +1,4 @@
-//! Checks the claims of an account's token. Texts are those of nats-server's tokens library.
+//! Validates the claims of an account JWT. The error texts are those of nats-io/jwt.
 
 mod sharing;
 
@@ -11,10 +11,10 @@ use super::account::{AccountClaims, CalloutClaims, TraceClaims, WeightedSubject}
 use super::rules::SubjectClaims;
 use crate::nkey;
 
-/// Longest description or URL, bytes.
+/// Maximum length of a description or URL, in bytes.
 const INFO_BYTES_MAX: usize = 8 * 1024;
 
-/// Everything that is wrong with the claims of the account `key`.
+/// Returns all validation errors in the claims of the account `key`.
 pub(super) fn issues(key: &str, account: &AccountClaims) -> Vec<String> {
     let mut found = Vec::new();
     sharing::imports(&account.imports, key, &mut found);
@@ -47,7 +47,7 @@ pub(super) fn issues(key: &str, account: &AccountClaims) -> Vec<String> {
     found
 }
 
-/// Checks a subject by the rules for JWTs. They let `a.>.b` pass; the entry that has it is ignored later.
+/// Validates a subject by the rules of nats-io/jwt. They accept `a.>.b`; an entry with such a subject is ignored later.
 fn subject(text: &str, found: &mut Vec<String>) {
     if text.is_empty() {
         found.push("subject cannot be empty".to_owned());
@@ -186,7 +186,7 @@ fn limits(account: &AccountClaims, found: &mut Vec<String>) {
     }
 }
 
-/// The mapping that `destinations` of `source` are.
+/// Builds the mapping from `source` to `destinations`.
 pub(super) fn mapping(source: &str, destinations: &[WeightedSubject]) -> Result<Mapping, String> {
     if !is_valid_subject(source.as_bytes()) {
         return Err(format!("mapping {source:?}: invalid subject"));

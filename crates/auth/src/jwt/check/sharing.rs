@@ -14,7 +14,7 @@ fn kind_name(kind: Option<Kind>) -> &'static str {
     kind.map_or("unknown", Kind::name)
 }
 
-/// `subject` as it is compared with wider ones: nats-io/jwt lets a `*` contain a final `>`.
+/// Replaces a final `>` with `*` before a containment check, because nats-io/jwt lets a `*` contain a final `>`.
 fn as_compared(subject: &str) -> String {
     match subject.strip_suffix('>') {
         Some(start) if start.is_empty() || start.ends_with('.') => format!("{start}*"),
@@ -162,7 +162,7 @@ fn import(import: &ImportClaims, importer: &str, found: &mut Vec<String>) {
     }
 }
 
-/// Checks that `local` has a place for each wildcard of `from`.
+/// Checks that `local` has a placeholder or wildcard for each wildcard of `from`.
 fn renaming(from: &str, local: &str, found: &mut Vec<String>) {
     subject(local, found);
     let is_open = |subject: &str| subject.rsplit('.').next() == Some(">");
@@ -187,7 +187,8 @@ fn renaming(from: &str, local: &str, found: &mut Vec<String>) {
     }
 }
 
-/// Checks that `token` was made for `import`. Expiry and revocation end only the import, not the account.
+/// Checks that the activation `token` matches `import`. Expiry and revocation are not checked here: they disable only
+/// the import, not the account.
 fn activation(token: &Claims<Activation>, import: &ImportClaims, importer: &str, found: &mut Vec<String>) {
     let (name, body) = (&import.subject, &token.body);
     if token.issuer != import.account && body.issuer_account != import.account {

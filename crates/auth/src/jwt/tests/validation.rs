@@ -7,7 +7,7 @@ fn issues(nats: Value) -> String {
     added.err().unwrap_or_default().join("; ")
 }
 
-/// The service `a`, with `fields` put over that.
+/// An export or import of the service `a`, overridden by `fields`.
 fn entry(fields: Value) -> Value {
     let exporter = key(KeyPairType::Account, 2).public_key();
     let mut entry = json!({"type": "service", "subject": "a", "account": exporter});
@@ -18,7 +18,7 @@ fn entry(fields: Value) -> Value {
     entry
 }
 
-/// Checks that `found` has the text `wanted`, or is empty if that is.
+/// Asserts that `found` contains `expected`, or that both are empty.
 fn assert_issue(found: &str, wanted: &str) {
     assert!(
         found.contains(wanted) && found.is_empty() == wanted.is_empty(),

@@ -1,4 +1,4 @@
-//! Transcripts of nats-server's parser as a table, and the promise that chunking changes nothing.
+//! Tests against recorded nats-server behaviour, and that chunking does not affect the result.
 
 use proptest::prelude::*;
 
@@ -7,7 +7,7 @@ use crate::fuzz::fuzz_one;
 use crate::proxy_protocol::{self, Header};
 use crate::{ServerOp, ServerParser};
 
-/// Runs all of `input`; operations in short form, then how it ended.
+/// Parses all of `input`, and returns the operations in short form followed by the final state.
 fn run(input: &[u8]) -> String {
     let parser = ClientParser::default();
     let (mut rest, mut out) = (input, String::new());
@@ -62,7 +62,7 @@ fn short(op: &ClientOp<'_>) -> String {
     }
 }
 
-/// Input and outcome, as nats-server 2.15.1 answered the same bytes.
+/// Inputs and their outcomes, as recorded from nats-server 2.15.1.
 const CASES: &[(&str, &str)] = &[
     ("FOO\r\n", "Unknown Protocol Operation"),
     ("P", "more"),

@@ -354,7 +354,7 @@ mod tests {
         assert_eq!(
             found(&[""], &CertificateNames::default()),
             None,
-            "nobody is no user"
+            "an empty certificate maps to no user"
         );
     }
 

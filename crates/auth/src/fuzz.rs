@@ -19,7 +19,7 @@ pub fn token(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let text = in_text(&text);
     if let Ok(claims) = decode_any(text) {
-        assert!(nkey::is_public(&claims.issuer), "somebody has signed it");
+        assert!(nkey::is_public(&claims.issuer), "the issuer is a public key");
     }
     let _refused = (
         decode::<OperatorClaims>(text),
@@ -62,7 +62,7 @@ pub fn credentials(input: &[u8]) {
         let shown = error.to_string();
         assert!(
             text.trim().len() < 20 || !shown.contains(text.trim()),
-            "errors repeat no secret"
+            "errors must not contain the seed"
         );
     }
 }
@@ -86,7 +86,7 @@ pub fn claims(input: &[u8]) {
         claims.insert("sub".into(), subject.public_key().into());
         claims.insert("tags".into(), nats.get("tags").cloned().unwrap_or_default());
         claims.insert("nats".into(), nats.into());
-        encode(signer, claims).expect("these keys sign")
+        encode(signer, claims).expect("the signer has a private key")
     };
     let mut trust = Trust::in_keys(&[operator.public_key()]);
     let name = account.public_key();

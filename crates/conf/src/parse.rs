@@ -257,7 +257,7 @@ impl<'s> Parser<'s> {
     /// Rejects invalid bytes in the key or value that began at `start`.
     pub(crate) fn readable(cursor: &Cursor<'_>, start: usize) -> Result<(), Stop> {
         if cursor.since(start).contains(UNREADABLE) {
-            let text = "Found bytes that are no UTF-8: save the file as UTF-8";
+            let text = "Found invalid UTF-8: save the file as UTF-8";
             return Err(cursor.fail(text).into());
         }
         Ok(())

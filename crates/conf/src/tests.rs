@@ -255,7 +255,7 @@ fn verdicts_are_those_of_nats_server() {
         let answer = fields.last().unwrap();
         let outcome = parse(&fields[0], "m.conf", &mut given);
         if !agrees(&outcome, answer) {
-            wrong.push(format!("{:?}\n  peer: {answer}\n  ours: {outcome:?}", fields[0]));
+            wrong.push(format!("{:?}\n  nats-server: {answer}\n  ours: {outcome:?}", fields[0]));
         }
     }
     assert!(lines.len() > 400, "{} cases", lines.len());
@@ -297,7 +297,7 @@ fn invalid_characters_are_reported_with_their_line() {
         Ok(_) => "ok".to_owned(),
         Err(error) => error.to_string(),
     };
-    let unreadable = "Parse error on line 2: 'Found bytes that are no UTF-8: save the file as UTF-8'";
+    let unreadable = "Parse error on line 2: 'Found invalid UTF-8: save the file as UTF-8'";
     for (bytes, wanted) in [
         (&b"# caf\xe9\na: 1 # \xe9\n// \xe9\n"[..], "ok"),
         (b"a: 1\nb: caf\xe9\n", unreadable),

@@ -112,7 +112,7 @@ pub fn explain(text: &str, file: &str, source: &mut dyn Source, flags: &Flags) -
         key: "OPTION".to_owned(),
         value: "VALUE".to_owned(),
         origin: "FROM".to_owned(),
-        reload: "A CHANGE COUNTS",
+        reload: "CHANGE APPLIES",
     }];
     for section in &server::SECTIONS {
         explain_section(&mut lines, section, &tree, flags);
@@ -153,7 +153,7 @@ mod tests {
     fn each_value_has_its_origin() {
         let args = ["--explain-config", "-c", "a.conf", "-p", "5222"].map(String::from);
         let Command::Check(flags) = parse(&args) else {
-            panic!("it only looks at the configuration");
+            panic!("--explain-config must not start a server");
         };
         assert!(flags.explains());
         let text = "port: 4333\nmax_payload: 2MB\njetstream {\n  store_dir: /data\n  key: s3cret\n}\n";

@@ -34,7 +34,7 @@ fn verdicts_are_those_of_nats_server() {
         };
         cases += 1;
         if got != sorted(expected) {
-            wrong.push(format!("{config}\n  peer: {expected}\n  ours: {got}"));
+            wrong.push(format!("{config}\n  nats-server: {expected}\n  ours: {got}"));
         }
     }
     assert!(cases > 60, "{cases} cases");

@@ -169,7 +169,7 @@ impl WebSocket {
                 format!(", {OWN_PREFIX:?} prefix not allowed")
             } else if format!("{name}{value}").contains(|c: char| c.is_control()) {
                 // nats-server would send this, injecting another header.
-                " holds a control character".to_owned()
+                " contains a control character".to_owned()
             } else {
                 continue;
             };
@@ -307,7 +307,7 @@ mod tests {
             assert_eq!(
                 checked(&format!("ws {{ {keys} }}")),
                 "",
-                "without a port nothing counts"
+                "a block without a port is ignored"
             );
         }
         assert_eq!(

@@ -70,7 +70,7 @@ fn round_trip<T>(json: &[u8], parse: fn(&[u8]) -> serde_json::Result<T>, encode:
     let Ok(value) = parse(json) else { return };
     let (mut line, mut again) = (Vec::new(), Vec::new());
     encode(&value, &mut line);
-    assert!(!line.trim_ascii_end().contains(&b'\n'), "a field broke the line");
+    assert!(!line.trim_ascii_end().contains(&b'\n'), "a field contains a line break");
     let after_verb = line.splitn(2, |byte| *byte == b' ').last().unwrap_or_default();
     if let Ok(value) = parse(after_verb) {
         encode(&value, &mut again);
@@ -124,7 +124,7 @@ pub fn fuzz_ws(input: &[u8]) {
     if let (Ok(Some(opened)), _) | (_, Ok(Some(opened))) =
         (dial.answered(input).map(|o| o.map(|o| o.len)), tunnelled(input))
     {
-        assert!(opened <= input.len(), "an answer longer than the input");
+        assert!(opened <= input.len(), "a response longer than the input");
     }
     let (mut inflater, mut at, mut output) = (Inflater::default(), 0, [0; 64]);
     while let Ok((used, made)) = inflater.unpack(&input[at..], &mut output) {

@@ -374,7 +374,7 @@ fn templates_are_filled_in() {
     assert!(!can(allow("a.{{tag(none)}}"), "a.x") && can(allow("a.{{tag(none)}}"), "z"));
     assert!(
         !can(json!({"pub": {"allow": ["a.{{tag(none)}}"]}}), "z"),
-        "an emptied list opens nothing"
+        "an allow list that expands to nothing allows nothing"
     );
     let twice = || allow("{{tag(dept)}}.{{tag(dept)}}");
     assert!(can(twice(), "x.x") && can(twice(), "y.y") && !can(twice(), "x.y"));

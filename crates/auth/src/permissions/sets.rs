@@ -51,7 +51,7 @@ impl World {
         let subjects = words(&LETTERS, None, TOKENS_MAX);
         assert!(
             subjects.len() <= 128,
-            "{} subjects fit into no set",
+            "{} subjects do not fit in a set",
             subjects.len()
         );
         let set = |filter: &str| {
@@ -200,5 +200,5 @@ fn a_million_questions_are_answered_as_by_sets() {
         let (allow, deny) = (some(), some());
         questions += check(&world, &allow, &deny);
     }
-    assert!(questions > 1_000_000, "only {questions} questions");
+    assert!(questions > 1_000_000, "only {questions} decisions");
 }

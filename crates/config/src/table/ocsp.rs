@@ -49,7 +49,7 @@ pub(crate) static STAPLING: Section<Stapling> = Section {
                         Some(url) => stapling.urls.push(url),
                         None => f.error(
                             value,
-                            format!("error parsing ocsp config: no address of a responder: {text:?}"),
+                            format!("error parsing ocsp config: invalid responder URL: {text:?}"),
                         ),
                     }
                 }

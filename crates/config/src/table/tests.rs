@@ -27,7 +27,7 @@ fn check<T>(section: &Section<T>, place: &str) {
         let name = key.names[0];
         assert!(
             key.names.iter().all(|name| seen.insert(*name)),
-            "{name} is there twice"
+            "{name} is declared twice"
         );
         assert!(key.about.ends_with('.'), "{name}: {}", key.about);
         if !key.default.is_empty() {
@@ -223,7 +223,7 @@ fn the_reference_is_that_of_the_tables() {
     let written = std::fs::read_to_string(path).unwrap();
     assert!(
         written == reference(),
-        "write it anew: UPDATE=1 cargo test -p natterjack-config reference"
+        "regenerate the page: UPDATE=1 cargo test -p natterjack-config reference"
     );
 }
 

@@ -133,7 +133,7 @@ fn close_frames_are_answered_alike() {
     }
     let mut out = Vec::new();
     put_close(&mut out, 1008, &"ä".repeat(100));
-    assert_eq!(out.len(), 2 + 2 + 122, "a text is cut between letters");
+    assert_eq!(out.len(), 2 + 2 + 122, "the reason is cut at a character boundary");
 }
 
 #[test]

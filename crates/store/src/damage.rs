@@ -91,12 +91,12 @@ impl Damage {
         let aside = aside(path);
         match disk.rename(path, &aside) {
             Ok(()) => self.note(format!(
-                "{}: does not verify, or nothing names it any more; kept as {}",
+                "{}: is corrupt or no longer referenced; quarantined as {}",
                 path.display(),
                 aside.display()
             )),
             Err(error) => self.note(format!(
-                "{}: does not verify and cannot be renamed: {error}",
+                "{}: is corrupt and cannot be renamed: {error}",
                 path.display()
             )),
         }

@@ -69,12 +69,12 @@ pub fn check(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>)
     let names = disk.list(root)?;
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     if !has("journal") && !has("streams") {
-        let text = format!("{}: no store is there", root.display());
+        let text = format!("{}: no store found", root.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, text));
     }
     let mut report = Report::default();
     if !has("journal") {
-        let text = "the journal is missing; the next start takes what is in the folders of streams";
+        let text = "the journal is missing; the next start recovers streams from their folders";
         report.damage.push(format!("{}: {text}", root.display()));
     }
     let pool = pool(disk, root, encryption)?;
@@ -174,7 +174,7 @@ pub fn repair(disk: &Arc<dyn Disk>, root: &Path, encryption: Option<&Encryption>
             checkpoint.write(disk.as_ref(), vault, &dir)?;
             report
                 .repaired
-                .push(format!("{}: the checkpoint is there twice again", dir.display()));
+                .push(format!("{}: both checkpoint copies were rewritten", dir.display()));
         }
         for entry in &checkpoint.segments {
             let path = dir.join(index_name(entry.id()));
@@ -211,10 +211,10 @@ fn check_group(disk: &dyn Disk, pool: &Pool, dir: &Path, report: &mut Report) ->
     let instead = if newest.is_some() {
         "the other copy is used"
     } else {
-        "what the journal still holds of it is used"
+        "the group's remaining journal entries are used"
     };
     for path in damaged {
-        let text = format!("{}: does not verify; {instead}", path.display());
+        let text = format!("{}: is corrupt; {instead}", path.display());
         report.damage.push(text);
     }
     Ok(())
@@ -235,18 +235,18 @@ fn check_stream(
         let other = if copies.newest.is_some() {
             "the other copy is used"
         } else {
-            "messages can be taken from segments"
+            "messages can be recovered from segments"
         };
         report
             .damage
-            .push(format!("{}: does not verify; {other}", path.display()));
+            .push(format!("{}: is corrupt; {other}", path.display()));
     }
     let Some(checkpoint) = copies.newest else {
         let is_young = !entries.is_empty() && gaps(entries, LogIndex(0), Seq(1), false).is_empty();
         return check_loose(disk, pool, dir, is_young, report);
     };
     for path in damaged_runs(runs_on, pool, dir, &checkpoint) {
-        let text = format!("{}: does not verify; it is made from the records", path.display());
+        let text = format!("{}: is corrupt; it will be rebuilt from the records", path.display());
         report.damage.push(text);
     }
     for entry in &checkpoint.segments {
@@ -262,11 +262,11 @@ fn check_stream(
             let good = quarantined::count(disk, pool, &aside, &path).unwrap_or(0);
             let what = if good > 0 {
                 format!(
-                    "{good} of them are in {}, and a repair takes them back",
+                    "{good} of them are in {}, and a repair restores them",
                     aside.display()
                 )
             } else {
-                "nothing of them is kept aside".to_owned()
+                "none of them is in a quarantined file".to_owned()
             };
             report.damage.push(format!(
                 "{}: cannot be read; {live} messages are lost; {what}",
@@ -280,7 +280,7 @@ fn check_stream(
         check_records(&mut segment, &path, report);
         if entry.sealed && is_index_damaged(disk, pool, &index, entry.base) {
             let text = format!(
-                "{}: does not verify; it is made from the records",
+                "{}: is corrupt; it will be rebuilt from the records",
                 index.display()
             );
             report.damage.push(text);
@@ -328,7 +328,7 @@ fn is_index_damaged(disk: &dyn Disk, pool: &Arc<Pool>, path: &Path, base: Seq) -
 fn check_header(data: &[u8], id: SegmentId, path: &Path, report: &mut Report) {
     if !write::header_is_intact(data, id) {
         let text = format!(
-            "{}: the header does not verify; all records can be read",
+            "{}: the header is corrupt; all records can be read",
             path.display()
         );
         report.damage.push(text);
@@ -376,7 +376,7 @@ fn check_loose(
     let found = report.messages - before;
     if found > 0 && !is_young {
         report.damage.push(format!(
-            "{}: no checkpoint is there; {found} messages can be taken from segments",
+            "{}: no checkpoint found; {found} messages can be recovered from segments",
             dir.display()
         ));
     }

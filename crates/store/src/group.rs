@@ -133,7 +133,7 @@ impl Log {
             let index = entry.index;
             let read = entry.read();
             if read.is_err() {
-                let why = format!("entry {index} of group {id} cannot be read again");
+                let why = format!("entry {index} of group {id} can no longer be read");
                 context.journal.set_poison(&why);
             }
             read.ok()
@@ -154,7 +154,7 @@ impl Log {
         let left = self.left.load(Ordering::Relaxed);
         if left > 0 {
             let text = format!(
-                "{left} entries of group {} are to be applied first: see Log::replay",
+                "{left} entries of group {} must be applied first: see Log::replay",
                 self.id
             );
             return Err(AppendError::Io(text));

@@ -194,7 +194,7 @@ impl Store {
             damage.note(text);
         }
         if is_alone {
-            let text = "the journal is missing; streams have what is in their folders";
+            let text = "the journal is missing; streams are recovered from their folders";
             damage.note(format!("{}: {text}", journal_dir.display()));
         }
         let has_lost = recovered.lossy || is_alone;
@@ -312,7 +312,7 @@ impl Store {
         charged_as: Storage,
     ) -> io::Result<StreamLog> {
         if !self.used.lock().insert(id) {
-            let text = format!("the journal may hold entries of a group {id} that was there before");
+            let text = format!("the journal may hold entries of an earlier group with id {id}");
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, text));
         }
         let dir = self.stream_dir(id);
@@ -339,7 +339,7 @@ impl Store {
     fn clear(&self, id: GroupId) -> io::Result<()> {
         let others: Vec<GroupId> = self.streams()?.into_iter().filter(|other| *other != id).collect();
         for stray in self.strays(&others)? {
-            self.set_aside(&stray, "another stream takes its number")?;
+            self.set_aside(&stray, "a new stream reuses its id")?;
         }
         Ok(())
     }
@@ -374,7 +374,7 @@ impl Store {
         is_cut: bool,
     ) -> io::Result<(Log, Box<dyn MsgStore>)> {
         if self.members.heads.contains_key(&id) {
-            let text = format!("group {id} is a replica of a cluster's: it is not opened alone");
+            let text = format!("group {id} is a replica in a cluster and cannot be opened standalone");
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         self.note_opened(id)?;
@@ -474,7 +474,7 @@ impl Store {
             self.context.journal.release(id, None);
         }
         for stray in self.strays(known)? {
-            self.set_aside(&stray, "nothing names this stream")?;
+            self.set_aside(&stray, "this stream is not in the catalog")?;
         }
         Ok(())
     }

@@ -107,7 +107,7 @@ impl Store {
         self.disk().rename(&dir, &aside)?;
         self.disk().sync_dir(&self.streams_dir())?;
         self.report(format!(
-            "{}: {why}; {} messages are kept in {}: fsck --export writes them down, and a folder that gets its old name back is looked at again at the next start",
+            "{}: {why}; {} messages are kept in {}: fsck --export exports them, and the next start checks the folder again if you restore its old name",
             dir.display(),
             stray.messages,
             aside.display()

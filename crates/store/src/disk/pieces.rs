@@ -20,7 +20,7 @@ pub(crate) struct Pieces {
 impl Pieces {
     /// Creates a writer for chunks of up to `bytes`, a multiple of [`DIRECT_BYTES`].
     pub(crate) fn new(bytes: usize) -> Self {
-        assert!(bytes.is_multiple_of(DIRECT_BYTES), "a piece is whole pages");
+        assert!(bytes.is_multiple_of(DIRECT_BYTES), "the buffer size must be a multiple of the page size");
         Self {
             buffer: None,
             bytes,

@@ -217,7 +217,7 @@ impl<'a> Exporter<'a> {
         let applied = self.applied;
         for entry in entries.into_iter().filter(|e| e.index > applied) {
             let Ok(entry) = entry.read() else {
-                return Err(io::Error::other("an entry of the journal cannot be read again"));
+                return Err(io::Error::other("a journal entry can no longer be read"));
             };
             match &entry.body {
                 EntryBody::Messages(batch) => {

@@ -46,7 +46,7 @@ pub(super) fn take_back(
         report.lost -= good.min(report.lost);
         report.messages += good;
         report.repaired.push(format!(
-            "{}: taken back; {good} messages are there again, {bad} stay lost",
+            "{}: restored from quarantine; {good} messages recovered, {bad} still lost",
             path.display()
         ));
         any = true;
@@ -65,6 +65,6 @@ pub(super) fn set_aside(disk: &dyn Disk, path: &Path, report: &mut Report) -> io
     disk.rename(path, &aside)?;
     report
         .repaired
-        .push(format!("{}: kept as {}", path.display(), aside.display()));
+        .push(format!("{}: quarantined as {}", path.display(), aside.display()));
     Ok(())
 }

@@ -54,7 +54,7 @@ pub(super) fn look(disk: &dyn Disk, pool: &Arc<Pool>, root: &Path, report: &mut 
             messages += count(disk, pool, &dir.join(name), &before(&dir).join(name))?;
         }
         report.aside.push(format!(
-            "{}: stream {group}, which nothing named any more, is kept aside; {messages} messages in it can be read and are exported",
+            "{}: unreferenced stream {group} is quarantined; {messages} messages in it can be read and are exported",
             dir.display()
         ));
     }
@@ -67,10 +67,10 @@ fn look_in(disk: &dyn Disk, dir: &Path, report: &mut Report) -> io::Result<()> {
     names.sort_unstable();
     for name in names.iter().filter_map(|name| name.strip_suffix(ASIDE)) {
         let what = match name.rsplit_once('.').map_or(name, |(_, ending)| ending) {
-            "idx" | "run" => "an index; it is made from the records, and this can be removed",
+            "idx" | "run" => "an index; it is rebuilt from the records, so this file can be removed",
             "dat" => "messages of a segment",
             _ if name.starts_with("J-") => {
-                "a file of the journal; what verified in it has been applied, and nothing needs it any more"
+                "a journal file; its intact entries have been applied, and it is no longer needed"
             }
             _ if name.starts_with("CHECKPOINT") => {
                 "a copy of a checkpoint; the other copy, or the journal and the segments, are used instead"
@@ -80,7 +80,7 @@ fn look_in(disk: &dyn Disk, dir: &Path, report: &mut Report) -> io::Result<()> {
         let path = dir.join(format!("{name}{ASIDE}"));
         report
             .aside
-            .push(format!("{}: kept aside: {what}", path.display()));
+            .push(format!("{}: quarantined: {what}", path.display()));
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ impl Patience {
     /// Waits before the next attempt. Returns `false` if the journal is stopping.
     pub(super) fn wait(&mut self, shared: &Shared, why: &io::Error) -> bool {
         if self.0 == WAIT_MIN {
-            let text = format!("the journal waits to be written: {why}");
+            let text = format!("a journal write failed and is being retried: {why}");
             shared.troubles.lock().push(text);
         }
         let until = Instant::now() + self.0;

@@ -217,7 +217,7 @@ mod tests {
         assert_eq!(
             frames(false).len(),
             3,
-            "nothing is between the frames of what is copied anyway"
+            "frames that are copied need no padding"
         );
     }
 

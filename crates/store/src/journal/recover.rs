@@ -368,12 +368,12 @@ impl Recovered {
             How::Whole => item.frame.entry(item.body.clone()),
             How::Mended | How::Guessed => {
                 self.damage
-                    .push(format!("{place} had a flipped bit, which was put right"));
+                    .push(format!("{place} had a flipped bit, which was corrected"));
                 item.frame.entry(item.body.clone())
             }
             How::Broken => {
                 self.damage
-                    .push(format!("{place} (group {group}, index {index}) does not verify"));
+                    .push(format!("{place} (group {group}, index {index}) is corrupt"));
                 self.lossy = true;
                 let since = self.heads.get(&group).map_or(0, |head| head.since);
                 if item.frame.kind != Kind::Mark && item.frame.lsn > since {

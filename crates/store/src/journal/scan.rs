@@ -134,7 +134,7 @@ impl<'a> Scan<'a> {
                 if content.get(rest..).is_some_and(|c| c.iter().any(|b| *b != 0)) {
                     self.note(
                         id,
-                        format!("journal {name}: no header verifies; it cannot be read"),
+                        format!("journal {name}: both headers are corrupt; it cannot be read"),
                         true,
                     );
                 }
@@ -149,7 +149,7 @@ impl<'a> Scan<'a> {
         let places = self.frames(id, &header, &codec, &mut content);
         // Both headers were durable before the first frame.
         if broken && !places.is_empty() {
-            let text = format!("journal {name}: one of two headers does not verify");
+            let text = format!("journal {name}: one of two headers is corrupt");
             self.note(id, text, false);
         }
         let before = self.before.filter(|b| b.0 + 1 == id);
@@ -203,7 +203,7 @@ impl<'a> Scan<'a> {
         for id in std::mem::take(&mut self.unused) {
             let name = files::name(id);
             let text = format!(
-                "journal {name}: nothing of it is there, though later files follow; entries up to number {last} may be missing"
+                "journal {name}: the file is blank, though later files follow; entries up to number {last} may be missing"
             );
             self.note(id, text, true);
             self.blank.push(id);
@@ -261,7 +261,7 @@ impl<'a> Scan<'a> {
                 self.notes.push(Note {
                     file: id,
                     text: format!(
-                        "journal {}: {} bytes at {at} do not verify",
+                        "journal {}: {} bytes at {at} are corrupt",
                         files::name(id),
                         next - at
                     ),

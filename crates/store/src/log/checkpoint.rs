@@ -420,7 +420,7 @@ pub(crate) fn force_segment(journal: &Journal, file: &dyn DiskFile, segment: &Se
             *bytes = content.clone();
         }
         if !damaged(&copy).is_empty() {
-            return Err(io::Error::other("records are gone"));
+            return Err(io::Error::other("records are missing"));
         }
         file.write_at(&mut [IoSlice::new(&content)], 0)
     };

@@ -336,7 +336,7 @@ impl StreamLog {
                 self.verify = Verify::all(checkpoint.last_seq);
                 return;
             };
-            let text = "an index of subjects is not as it was written and is made anew";
+            let text = "the subject index is corrupt and is being rebuilt";
             self.context.damage.note(format!("{}: {text}", path.display()));
         }
         self.build_subjects();
@@ -379,7 +379,7 @@ impl StreamLog {
         }
         if segment.lacks_end() {
             let text = if is_there {
-                format!("{} of {} bytes are there", segment.data.end(), entry.len)
+                format!("the file is truncated to {} of {} bytes", segment.data.end(), entry.len)
             } else {
                 "the file is missing".to_owned()
             };
@@ -397,13 +397,13 @@ impl StreamLog {
         let index = SegmentIndex::open(Some(&self.context.pool), path, &content, entry.base);
         if index.is_none() && index::is_outdated(self.context.pool.vault.as_deref(), path, &content) {
             self.context.damage.remark(format!(
-                "{}: the index is of an earlier version and is made anew",
+                "{}: the index is of an earlier version and is being rebuilt",
                 path.display()
             ));
         } else if index.is_none() {
             // The index can be rebuilt from the records.
             self.context.damage.note(format!(
-                "{}: the index does not verify and is not used",
+                "{}: the index is corrupt and is not used",
                 path.display()
             ));
         }

@@ -49,7 +49,7 @@ impl StreamLog {
                 damage.note_once(format!("{}: {text}", data.display()));
             }
             if segment.index.as_ref().is_some_and(|index| index.is_torn()) {
-                let text = "a part of the file cannot be read; it is made anew from the records";
+                let text = "a part of the file cannot be read; it is being rebuilt from the records";
                 damage.note_once(format!("{}: {text}", index.display()));
                 let mut offsets = write::scan(&segment.data, segment.base, segment.len);
                 offsets.resize(segment.slots, HOLE);

@@ -187,7 +187,7 @@ fn rewrite_memory(
     let index = index.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
     debug_assert!(
         packed.is_empty() || RecordView::check(&packed).is_some(),
-        "the first record is whole"
+        "the first record is intact"
     );
     Ok(Sealed {
         data,

@@ -141,7 +141,7 @@ impl StreamLog {
     /// Rebuilds the subject index from all messages. Slow, and only needed after damage.
     pub(super) fn learn_again(&mut self) {
         self.context.damage.trouble(format!(
-            "group {}: an index of subjects does not verify and is made anew",
+            "group {}: the subject index is corrupt and is being rebuilt",
             self.group
         ));
         self.subjects.reset(&self.worker);
@@ -256,7 +256,7 @@ impl StreamLog {
 
     fn subjects_not_written(&self, error: &std::io::Error) {
         self.context.damage.trouble(format!(
-            "group {}: writing an index of subjects failed: {error}",
+            "group {}: writing the subject index failed: {error}",
             self.group
         ));
     }

@@ -749,7 +749,7 @@ fn subject_index_survives_damage() {
         run.check();
         let troubles = run.store.take_troubles();
         assert!(
-            troubles.iter().any(|t| t.contains("is made anew")),
+            troubles.iter().any(|t| t.contains("is being rebuilt")),
             "{troubles:?}"
         );
         run.maintain(&Step::Checkpoint);
@@ -757,7 +757,7 @@ fn subject_index_survives_damage() {
         damage_runs(&run, at);
         run.reopen();
         // Opening reads the footers of runs, but blocks only on demand.
-        let is_said = matches!(run.store.health(), Health::Damaged(texts) if texts.iter().any(|t| t.contains("is made anew")));
+        let is_said = matches!(run.store.health(), Health::Damaged(texts) if texts.iter().any(|t| t.contains("is being rebuilt")));
         assert_eq!(is_said, at < 0);
         run.check();
     }

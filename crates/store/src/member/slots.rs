@@ -302,7 +302,7 @@ impl Piece {
             Self::Body(body) => Some(body),
             Self::EntryLocation(spot) => spot.read(),
         };
-        let missing = || io::Error::other(format!("entry {at} cannot be read again"));
+        let missing = || io::Error::other(format!("entry {at} can no longer be read"));
         let body = body.ok_or_else(missing)?;
         Ok(LogRecord { at, body })
     }

@@ -351,7 +351,7 @@ fn a_stream_without_replicas_goes_on_as_a_member() {
         .unwrap();
     for n in 1..4 {
         let LogBody::Entry(body) = record(at(1, n * 3 + 1), 1).body else {
-            unreachable!("no entry of the replication's own")
+            unreachable!("not a raft entry")
         };
         group
             .append(body, false, Box::new(|outcome| outcome.unwrap()))

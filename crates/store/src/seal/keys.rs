@@ -142,7 +142,7 @@ pub(crate) fn open(
         if matches!(decode(file), Copy::Damaged) {
             let path = root.join(name);
             damage.note(format!(
-                "{}: does not verify; the other copy is used",
+                "{}: is corrupt; the other copy is used",
                 path.display()
             ));
         }

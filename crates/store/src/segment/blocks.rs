@@ -255,7 +255,7 @@ impl Blocks {
     fn tell(&self, at: u64) {
         if self.state.lock().told.insert(at) {
             let path = self.path.display();
-            let text = format!("{path}: the block at {at} had a flipped bit, which was put right");
+            let text = format!("{path}: the block at {at} had a flipped bit, which was corrected");
             self.pool.damage.note(text);
         }
     }

@@ -174,7 +174,7 @@ fn install() -> Option<Before> {
     action.sa_sigaction = answer as libc::sighandler_t;
     action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
     let mut before = no_action();
-    #[expect(unsafe_code, reason = "signals are answered by a function of the process")]
+    #[expect(unsafe_code, reason = "changing a signal handler is unsafe")]
     // SAFETY: both pointers are valid for the call, and the handler does only what is safe in a signal handler: it uses
     // atomics and maps a page.
     let outcome = unsafe { libc::sigaction(libc::SIGBUS, &raw const action, &raw mut before) };
@@ -212,7 +212,7 @@ extern "C" fn answer_bus_error(_signal: c_int, info: *mut libc::siginfo_t, _cont
         FAULTS.fetch_add(1, Ordering::Relaxed);
         return;
     }
-    #[expect(unsafe_code, reason = "signals are answered by a function of the process")]
+    #[expect(unsafe_code, reason = "changing a signal handler is unsafe")]
     // SAFETY: this restores the previous handler. When this function returns, the read faults again, and that handler acts on
     // it.
     let _outcome = unsafe { libc::sigaction(libc::SIGBUS, &raw const before.action, std::ptr::null_mut()) };

@@ -206,7 +206,7 @@ fn write_index(
     drop(written);
     let anew = target.pool.content(&path, file.as_ref(), len)?;
     open.map(|index| Arc::new(index.kept_as(anew, &target.pool, &path)))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "index does not read back"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the index is unreadable after writing it"))
 }
 
 /// Writes the index of a full segment, which must be durable.

@@ -320,7 +320,7 @@ mod tests {
             .zip(&copy.pieces)
             .filter(|(a, b)| Arc::ptr_eq(a, b));
         let room = rows.pieces.iter().map(|piece| piece.capacity()).sum();
-        assert_eq!(rows.room, room, "a copied piece has as much room");
+        assert_eq!(rows.room, room, "a copied chunk keeps its capacity");
         assert_eq!(kept.count(), 0, "texts moved, so all entries changed");
     }
 

@@ -204,7 +204,7 @@ impl Run {
         print: u64,
         history: &mut Vec<u8>,
     ) -> Result<Option<Known>, Damaged> {
-        debug_assert_eq!(print, print_of(text), "the print is the text's");
+        debug_assert_eq!(print, print_of(text), "the fingerprint belongs to the text");
         if !self.footer.bloom.may_contain(print) {
             return Ok(None);
         }

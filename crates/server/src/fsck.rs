@@ -1,4 +1,5 @@
-//! The command that checks a store directory, and exports its readable messages. Prints; the store checks and reads.
+//! The `fsck` command: checks or repairs a store directory, and exports its readable messages. The store crate does the
+//! checking; this module adds the checks that need the catalog, and formats the report.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,14 +17,14 @@ use natterjack_store::{Disk, Encryption, GroupId, OsDisk, RecordView, stream_fol
 
 use crate::jetstream::misplaced;
 
-/// All is well, or everything that was not is mended.
+/// Exit status: no damage, or all of it was repaired.
 const CLEAN: u8 = 0;
-/// Something is damaged.
+/// Exit status: damage remains.
 const DAMAGED: u8 = 1;
-/// The check could not be done.
+/// Exit status: the check could not run.
 const FAILED: u8 = 2;
 
-/// Where the store is: the directory itself, or the place of JetStream in it.
+/// Returns the store's root: `dir` itself, or its `jetstream` subdirectory.
 fn store_in(dir: &str) -> PathBuf {
     let dir = Path::new(dir);
     let below = dir.join("jetstream");
@@ -34,8 +35,8 @@ fn store_in(dir: &str) -> PathBuf {
     }
 }
 
-/// Checks the store in `dir`, after exporting its readable messages to the file `export`. Gives the text to print, and the exit
-/// status.
+/// Checks the store in `dir`, after exporting its readable messages to the file `export`. Returns the text to print and
+/// the exit status.
 pub(crate) fn run(
     dir: &str,
     export: Option<&str>,
@@ -85,13 +86,13 @@ pub(crate) fn run(
     }
 }
 
-/// Whether a server uses the store in `root`.
+/// Whether a server holds the lock of the store in `root`.
 pub(crate) fn is_in_use(root: &Path) -> bool {
     let lock = File::open(root.join("LOCK")).ok();
     lock.is_some_and(|file| file.try_lock().is_err())
 }
 
-/// The list of streams, and in words the streams that have a folder and are not in it.
+/// Returns the catalog, and a description of each stream folder that the catalog does not list.
 pub(crate) fn list(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -102,7 +103,7 @@ pub(crate) fn list(
     Ok((meta, unnamed))
 }
 
-/// Messages of one stream in the journal.
+/// Sequence range and number of one stream's messages in the journal.
 struct Journaled {
     first: u64,
     last: u64,
@@ -110,13 +111,13 @@ struct Journaled {
 }
 
 impl Journaled {
-    /// Whether they start at the stream's first sequence and have no gap.
+    /// Whether the messages start at the stream's first sequence and have no gap.
     fn is_whole(&self, stream: &Assignment) -> bool {
         self.first == stream.config.first_seq.max(1) && self.last - self.first == self.count - 1
     }
 }
 
-/// The list of streams, and the journal's messages of streams without a folder.
+/// The catalog, and the journaled messages of streams without a folder.
 #[derive(Default)]
 struct Listing {
     meta: Meta,
@@ -157,13 +158,13 @@ impl Listing {
         }
     }
 
-    /// Describes listed streams whose folder is missing or another stream's.
+    /// Describes the cataloged streams whose folder is missing or belongs to another stream.
     fn check_folders(&self, root: &Path) -> Vec<String> {
         let mut damage = Vec::new();
         for stream in misplaced::file_streams(&self.meta) {
             let folder = stream_folder(root, stream.group);
             let journaled = self.journaled.get(&stream.group);
-            // A power cut may take the folder of a new stream, and then the journal has every message.
+            // A power failure can lose the folder of a new stream, but then the journal still has every message.
             if folder.is_dir() || journaled.is_some_and(|journaled| journaled.is_whole(stream)) {
                 continue;
             }
@@ -184,7 +185,7 @@ impl Listing {
     }
 }
 
-/// Describes streams that have a folder and are not in `meta`.
+/// Describes the streams that have a folder but are not in `catalog`.
 fn unnamed(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -237,7 +238,7 @@ fn as_json(report: &Report, exported: Option<u64>) -> String {
     .to_string()
 }
 
-/// Writes every message that can be read to a new file, one line of JSON each. Returns how many there are.
+/// Writes every readable message to a new file as JSON lines. Returns the number of messages.
 fn write_down(
     disk: &Arc<dyn Disk>,
     root: &Path,
@@ -258,7 +259,7 @@ fn write_down(
             }
             Content::State(_) | Content::Command(_) => {}
             Content::Message(record) => {
-                // Streams come when the list of them is complete.
+                // The export visits the catalog before any stream, so the catalog is complete by now.
                 if names.is_empty() {
                     names = meta.streams().map(|a| (a.group, a.clone())).collect();
                 }
@@ -272,7 +273,7 @@ fn write_down(
     Ok(count)
 }
 
-/// A message as a line. Its fields are described in the store's `FORMAT.md`.
+/// Writes one message as a line of JSON. The fields are described in the store's `FORMAT.md`.
 fn line(
     out: &mut dyn io::Write,
     group: GroupId,

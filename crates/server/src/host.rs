@@ -1,5 +1,5 @@
-//! The server as the host of JetStream: answers its questions, and turns it on and off, at the start and at a reload. Data on
-//! disk stays there.
+//! Implements JetStream's [`Host`] for the server, and starts and stops JetStream at start-up and on reload. Stopping
+//! keeps the data on disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,10 +93,10 @@ impl Host for Server {
     }
 }
 
-/// Starts JetStream as it is configured now.
+/// Starts JetStream with the current configuration.
 ///
 /// # Errors
-/// Why it cannot be; then it is off. The text is for the log.
+/// A message for the log. JetStream does not serve in that case.
 pub(crate) fn start_jetstream(server: &Arc<Server>) -> Result<(), String> {
     tracing::info!("Starting JetStream");
     let since = Instant::now();
@@ -106,25 +106,25 @@ pub(crate) fn start_jetstream(server: &Arc<Server>) -> Result<(), String> {
     let host = Arc::clone(server);
     let jetstream = JetStream::open(host)?;
     banner::jetstream(&jetstream);
-    // Known from here on, so that whoever turns it off finds it, however far it came.
+    // Registered before it starts, so that a shutdown also finds a partly started instance.
     server.set_jetstream(Some(Arc::clone(&jetstream)));
     jetstream.start()?;
     tracing::info!("Took {:?} to start JetStream", since.elapsed());
     Ok(())
 }
 
-/// Turns JetStream on or off as configured now. A failed start leaves it off, as in nats-server.
+/// Starts or stops JetStream to match the current configuration. A failed start leaves it disabled, as in nats-server.
 pub(crate) async fn restart_jetstream(server: &Arc<Server>) {
     if server.live.load().options.jetstream.enabled {
         tracing::info!("Restarting JetStream");
         let started = Arc::clone(server);
-        // Reads the streams on disk, which takes its time.
+        // Recovering the streams from disk blocks for a while.
         let done = spawn_blocking(move || start_jetstream(&started)).await;
         let Err(why) = done.unwrap_or_else(|e| Err(e.to_string())) else {
             return;
         };
         tracing::warn!("Can't start JetStream: {why}");
-        // The next reload finds it off, and tries again.
+        // Record JetStream as disabled, so that the next reload tries again.
         let before = server.live.load_full();
         let mut options = before.options.clone();
         options.jetstream.enabled = false;

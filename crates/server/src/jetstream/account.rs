@@ -1,4 +1,4 @@
-//! JetStream of one account: its streams, limits and usage.
+//! JetStream state of one account: its streams, limits and usage, and the creation and deletion of local streams.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -39,38 +39,36 @@ use crate::mailbox::Mailbox;
 use crate::router::sub::Sub;
 use crate::spawn::{aside, vital};
 
-/// Fills a new stream.
+/// Fills a new stream with restored or imported data.
 pub(super) type Filling = Box<dyn FnOnce(Arc<Stream>) -> BoxFuture<'static, Result<(), ApiError>> + Send>;
 
-/// JetStream of an account.
+/// JetStream state of an account.
 #[derive(Debug)]
 pub(crate) struct JsAccount {
-    /// The server's JetStream.
     pub(crate) jetstream: Arc<JetStream>,
-    /// The account.
     pub(crate) account: Arc<Account>,
-    /// Whether JetStream is enabled for the account. While it is not, its streams are kept but hidden.
+    /// While JetStream is disabled for the account, its streams are kept but hidden.
     pub(super) enabled: AtomicBool,
     pub(super) environment: ArcSwap<Environment>,
-    /// Bytes of its streams, on disk and in memory, by tier.
+    /// Bytes used by the account's streams, by tier: file storage, then memory storage.
     pub(super) usage: Mutex<BTreeMap<String, [Arc<Usage>; 2]>>,
     pub(super) streams: RwLock<BTreeMap<String, Arc<Stream>>>,
-    /// Configurations of its streams on this server, for checks of others.
+    /// Configs of the account's streams on a standalone server, against which new configs are validated.
     pub(super) directory: RwLock<Directory>,
-    /// Configurations of all its streams in the cluster.
+    /// The same in clustered mode: configs of all streams that the meta group has assigned.
     pub(super) assigned: RwLock<Directory>,
     /// Subscriptions of stream templates, by template.
     pub(super) template_subs: Mutex<BTreeMap<String, Vec<Arc<Sub>>>>,
-    /// Queue of API requests, once the API is open.
+    /// Queue of API requests; set when the API starts.
     pub(super) requests: OnceLock<Arc<Mailbox<Requests>>>,
-    /// API requests so far.
+    /// Number of API requests.
     pub(crate) api_total: AtomicU64,
-    /// API requests refused.
+    /// Number of API requests that failed.
     pub(crate) api_errors: AtomicU64,
 }
 
 impl JsAccount {
-    /// JetStream of `account`, with its limits if it is enabled.
+    /// Creates the state of `account`. JetStream is enabled for it if it has `allowances`.
     pub(super) fn new(
         jetstream: &Arc<JetStream>,
         account: Arc<Account>,
@@ -102,24 +100,22 @@ impl JsAccount {
         }
     }
 
-    /// Number of queued API requests.
     pub(crate) fn requests_waiting(&self) -> usize {
         let mailbox = self.requests.get();
         mailbox.map_or(0, |mailbox| mailbox.look(Requests::len))
     }
 
-    /// Number of info requests among them.
     pub(crate) fn infos_waiting(&self) -> usize {
         let mailbox = self.requests.get();
         mailbox.map_or(0, |mailbox| mailbox.look(Requests::count_infos))
     }
 
-    /// Sends messages in the account.
+    /// Creates an outbox that publishes in this account.
     pub(super) fn wire(&self) -> Wire {
         Wire::new(&self.jetstream.host, &self.account)
     }
 
-    /// Names that the stream `stream` and its consumers use in subjects and advisories.
+    /// The names that `stream` and its consumers use in subjects and advisories.
     pub(super) fn names(&self, stream: &str) -> Names {
         let flags = &self.jetstream.host.options().feature_flags;
         let long = flags.get("js_ack_fc_v2").copied().unwrap_or(false);
@@ -131,7 +127,7 @@ impl JsAccount {
         }
     }
 
-    /// `<domain>.<account hash>` in ack and flow control subjects of the long form.
+    /// The `<domain>.<account hash>` tokens of v2 ack and flow control subjects.
     pub(super) fn long_form(&self) -> String {
         let environment = self.environment.load();
         let domain = match environment.domain.as_str() {
@@ -141,7 +137,7 @@ impl JsAccount {
         format!("{domain}.{}", environment.account_hash)
     }
 
-    /// Describes the stream of `config` to the origins it copies from.
+    /// Describes the mirroring or sourcing stream `config` to its origins.
     pub(super) fn copier<'a>(&'a self, config: &'a StreamConfig) -> Copier<'a> {
         Copier {
             stream: &config.name,
@@ -151,23 +147,22 @@ impl JsAccount {
         }
     }
 
-    /// Whether unknown JSON fields are refused.
+    /// Whether requests with unknown JSON fields are rejected.
     pub(super) fn strict(&self) -> bool {
         self.jetstream.host.options().jetstream.strict
     }
 
-    /// Whether JetStream is enabled for the account.
     pub(crate) fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Acquire)
     }
 
-    /// A stream by name.
+    /// Looks up a stream. Returns `None` while JetStream is disabled.
     pub(crate) fn stream(&self, name: &str) -> Option<Arc<Stream>> {
         let streams = self.streams.read();
         streams.get(name).filter(|_| self.is_enabled()).cloned()
     }
 
-    /// All streams, by name; none while JetStream is disabled.
+    /// The streams, sorted by name. Empty while JetStream is disabled.
     pub(crate) fn streams(&self) -> Vec<Arc<Stream>> {
         if self.is_enabled() {
             self.held()
@@ -176,19 +171,19 @@ impl JsAccount {
         }
     }
 
-    /// All streams, by name, even while JetStream is disabled.
+    /// The streams, sorted by name, even while JetStream is disabled.
     pub(super) fn held(&self) -> Vec<Arc<Stream>> {
         self.streams.read().values().cloned().collect()
     }
 
-    /// Waits until the published state of its streams includes all acknowledged messages.
+    /// Waits until the published state of the account's streams includes all acknowledged messages.
     pub(crate) async fn shown(&self) {
         for stream in self.streams() {
             stream.shown().await;
         }
     }
 
-    /// Configurations of all streams, with the limits.
+    /// The stream configs and limits to validate a new config against.
     pub(super) fn configs(&self) -> Configs<'_> {
         let directory = if self.jetstream.is_clustered() {
             &self.assigned
@@ -196,29 +191,29 @@ impl JsAccount {
             &self.directory
         };
         Configs {
-            // Recursive, since a check may take the lock again.
+            // A recursive read lock, since validation may take the lock again.
             directory: directory.read_recursive(),
             is_enabled: self.is_enabled(),
             environment: self.environment.load_full(),
         }
     }
 
-    /// Records the configuration of `stream` for checks of others.
+    /// Records the config of `stream`, so that other streams are validated against it.
     pub(super) fn enlist(&self, stream: &Stream) {
         let group = u64::from(stream.group.0);
         self.directory.write().put(group, stream.config());
     }
 
-    /// Limits that a stream on this server counts against.
+    /// Creates the charge that counts a local stream against the server's and the account's storage limits.
     pub(super) fn charge(&self, config: &StreamConfig) -> Charge {
         let which = usize::from(config.storage == Storage::Memory);
         self.charge_beside(vec![Arc::clone(&self.jetstream.usage[which])], config)
     }
 
-    /// Counts a stream against `limits` and against the account's.
+    /// Creates a charge against `limits` and against the limit of the account's tier.
     pub(super) fn charge_beside(&self, mut limits: Vec<Arc<Usage>>, config: &StreamConfig) -> Charge {
         let which = usize::from(config.storage == Storage::Memory);
-        // Locked first, so that new limits either are seen here or find the tier.
+        // Lock first, so that a concurrent change of limits is either seen here or finds the new tier entry.
         let mut usage = self.usage.lock();
         let allowances = &self.environment.load().allowances;
         let replicas = config.num_replicas;
@@ -233,7 +228,7 @@ impl JsAccount {
                 let tier = usage.entry(allowances.tier(replicas));
                 Arc::clone(&tier.or_insert_with(|| [most.max_storage, most.max_memory].map(unused))[which])
             }
-            // A stream whose tier was removed keeps its messages but gets no more.
+            // A stream whose tier was removed keeps its messages but accepts no more.
             Err(error) => Arc::new(Usage::new(Some(0), error)),
         });
         Charge::new(limits).replicated(allowances.copies(replicas).unsigned_abs())
@@ -274,7 +269,7 @@ impl JsAccount {
         }
     }
 
-    /// Its templates, by name.
+    /// The account's templates, sorted by name.
     pub(super) fn templates(&self) -> Vec<Template> {
         self.jetstream.meta.read(|meta| {
             let own = meta.templates().filter(|of| *of.account == *self.account.name);
@@ -282,7 +277,6 @@ impl JsAccount {
         })
     }
 
-    /// A template by name.
     pub(super) fn template(&self, name: &str) -> Option<Template> {
         let account = &self.account.name;
         self.jetstream
@@ -296,7 +290,7 @@ impl JsAccount {
         self.jetstream.meta.read(|meta| meta.made_by(account, template))
     }
 
-    /// Creates a stream whose configuration was checked; `template` names the template that does, or is empty.
+    /// Creates a standalone stream from a validated config. `template` names the template that creates it, or is empty.
     pub(super) async fn create(&self, config: StreamConfig, template: &str) -> Result<(), String> {
         let assignment = Assignment {
             account: self.account.name.to_string(),
@@ -318,7 +312,7 @@ impl JsAccount {
         Ok(())
     }
 
-    /// Creates a stream and fills it from an archive before it is visible.
+    /// Creates a standalone stream from the archive in `path`. The stream becomes visible once it is complete.
     pub(super) async fn restore(&self, config: StreamConfig, path: PathBuf) -> Result<StreamInfo, ApiError> {
         let fill = |stream: Arc<Stream>| async move { restore::fill(&stream, path).await }.boxed();
         let stream = self.fill_new(config, clock::wall(), Box::new(fill)).await?;
@@ -327,7 +321,7 @@ impl JsAccount {
         info.ok_or(errors::STREAM_NOT_FOUND)
     }
 
-    /// Creates a stream that stays inactive while `fill` fills it, and adds it to the list of streams.
+    /// Creates a stream, keeps it suspended while `fill` runs, and then adds it to the catalog.
     pub(super) async fn fill_new(
         &self,
         config: StreamConfig,
@@ -343,10 +337,10 @@ impl JsAccount {
         };
         let made = self.jetstream.make(self, &assignment, Bytes::new());
         let (stream, task) = made.map_err(errors::stream_restore)?;
-        // A schedule that is due would take the sequence of a message that is still to come.
+        // A scheduled message that is due would take the sequence of a message that is yet to be restored.
         stream.call(|task| task.set_running(false));
         tokio::spawn(task.run());
-        // After an interruption, the next start removes the partial stream.
+        // Mark the stream as incomplete, so that the next start removes it after a crash.
         let disowned = match stream.config().storage {
             Storage::File => self.jetstream.disown(stream.group).await,
             Storage::Memory => Ok(()),
@@ -375,7 +369,7 @@ impl JsAccount {
         Ok(stream)
     }
 
-    /// Ends a stream and removes all it holds.
+    /// Ends a stream's task and deletes its data.
     async fn discard(&self, stream: &Arc<Stream>) {
         let (sender, receiver) = oneshot::channel();
         stream.call(move |task| {
@@ -383,7 +377,7 @@ impl JsAccount {
             task.end(sender);
         });
         let ended = receiver.await;
-        // First, so that the next start does not restore the stream.
+        // Record the deletion first, so that the next start does not adopt the folder as a stray.
         if stream.config().storage == Storage::File
             && let Err(error) = self.jetstream.disown(stream.group).await
         {
@@ -398,10 +392,10 @@ impl JsAccount {
         }
     }
 
-    /// Updates a stream to a checked configuration. Returns its info.
+    /// Updates a stream to a validated config, and returns its info.
     ///
     /// # Errors
-    /// When a consumer is in the way, or the configuration cannot be stored.
+    /// A consumer conflicts with the config, or the config cannot be stored.
     pub(super) async fn configure(
         &self,
         stream: &Arc<Stream>,

@@ -1,4 +1,5 @@
-//! Bounds the input that waits for a stream: chooses the gate for its senders, and refuses senders that do not wait.
+//! Backpressure for a stream's input. Local clients are throttled while the stream cannot keep up. Input from other
+//! servers and from this server itself may not wait, and is shed above a hard limit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,24 +13,24 @@ use crate::mailbox::{Claim, Gate};
 use crate::router::lane::Lane;
 use crate::router::message::Routed;
 
-/// Backlog above which input from other servers and from this server itself is refused, bytes.
+/// Backlog above which input that is not from a local client is rejected.
 const OVERRUN_BYTES: usize = 128 * 1024 * 1024;
-/// Room for unsent refusals beyond that, bytes. Further messages get no answer.
+/// Additional room for queued error responses. Beyond it, messages are dropped without a response.
 const REFUSALS_BYTES: usize = 16 * 1024 * 1024;
-/// Memory of a waiting call beside its message, bytes.
+/// Memory of a queued closure in addition to its message.
 const CALL_BYTES: usize = 256;
 
-/// Gates for input that has left a stream's inbox.
+/// Backpressure for input that has left a stream's inbox but is not durable yet.
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// Holds publishers while many messages wait for the disk or a quorum.
+    /// Throttles publishers while many messages wait for the disk or a quorum.
     pub(super) unapplied: Arc<Gate>,
-    /// Holds acks while many changes of consumers wait.
+    /// Throttles acks while many consumer changes wait to be logged.
     pub(super) unlogged: Arc<Gate>,
-    /// Gate that a republished message found full. Its bytes never depend on another gate, so streams that republish to
-    /// each other cannot hold each other for ever.
+    /// The backpressure that a republished message ran into. Its byte count never depends on another backpressure, so
+    /// streams that republish to each other cannot deadlock.
     downstream: Mutex<Option<Arc<Gate>>>,
-    /// Whether there is one; saves publishers the lock.
+    /// Whether `downstream` is set. Lets publishers skip the lock.
     has_downstream: AtomicBool,
 }
 
@@ -45,14 +46,14 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// Has publishers wait at `gate` as well, until it opens.
+    /// Throttles publishers on `backpressure` too, until it has capacity again.
     pub(super) fn set_downstream(&self, gate: Arc<Gate>) {
         let mut downstream = self.downstream.lock();
         *downstream = Some(gate);
         self.has_downstream.store(true, Ordering::Relaxed);
     }
 
-    /// The gate at which further messages should wait, if one is full.
+    /// Returns the backpressure that further messages should wait on, if one is full.
     pub(super) fn full_gate(&self) -> Option<Arc<Gate>> {
         if self.unapplied.is_full() {
             return Some(Arc::clone(&self.unapplied));
@@ -67,14 +68,14 @@ impl Backlog {
         downstream.clone()
     }
 
-    /// Waits until the stream can take further messages.
+    /// Waits until the stream can accept more messages.
     pub(super) async fn wait(&self) {
         while let Some(gate) = self.full_gate() {
             gate.wait().await;
         }
     }
 
-    /// Lets all senders go on, because the stream has ended.
+    /// Releases all throttled senders, because the stream's task has ended.
     pub(super) fn open(&self) {
         self.unapplied.set(0);
         self.unlogged.set(0);
@@ -82,9 +83,10 @@ impl Backlog {
 }
 
 impl Stream {
-    /// Has the publisher behind `lane` wait if the stream cannot keep up.
+    /// Throttles the publisher that uses `dispatcher` if the stream cannot keep up.
     pub(super) fn hold_publisher(&self, lane: &mut Lane) {
-        // The backlog goes first: one large message fills the inbox, which opens as soon as the message has left it.
+        // Check the backlog first: one large message fills the inbox, which has capacity again as soon as the task
+        // takes it.
         if let Some(gate) = self.backlog.full_gate() {
             lane.wait_at(&gate);
         } else if self.inbox.gate.is_full() {
@@ -92,8 +94,8 @@ impl Stream {
         }
     }
 
-    /// Refuses a published message if the backlog is too large and no client of this server waits behind it. Returns
-    /// whether it did.
+    /// Rejects a published message if the backlog exceeds [`OVERRUN_BYTES`] and the sender is not a local client.
+    /// Returns whether the message was rejected.
     pub(super) fn sheds_message(&self, message: &Routed<'_>) -> bool {
         if message.from.is_some() {
             return false;
@@ -114,13 +116,13 @@ impl Stream {
         bytes >= OVERRUN_BYTES
     }
 
-    /// Whether to drop a request for the same reason. Clients repeat pulls and gets, and consumers redeliver.
+    /// Whether to drop a pull, ack or get for the same reason. Clients retry pulls and gets, and consumers redeliver.
     pub(super) fn sheds_request(&self, request: &Routed<'_>) -> bool {
         request.from.is_none() && self.inbox.gate.bytes() >= OVERRUN_BYTES
     }
 
-    /// Counts a copy of `message` in a call as part of the inbox, for as long as the call keeps the claim. Has its sender
-    /// wait if the inbox is full.
+    /// Counts a closure's copy of `message` against the inbox until the result is dropped. Throttles the sender if the
+    /// inbox is full.
     pub(super) fn claim(&self, message: &Routed<'_>, lane: &mut Lane) -> Claim {
         let claim = self.inbox.gate.claim(weight(message) + CALL_BYTES);
         if self.inbox.gate.is_full() {

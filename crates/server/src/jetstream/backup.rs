@@ -1,4 +1,5 @@
-//! Sends stream snapshots in chunks, with a window of unacknowledged bytes. Does not build the archive.
+//! Sends a stream snapshot to a client in chunks, with a window of unacknowledged bytes. `natterjack-jetstream` defines
+//! the archive format.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,9 +19,9 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
-/// Longest wait for the ack of a chunk.
+/// Timeout for the ack of a chunk.
 const ACK_WITHIN: Duration = Duration::from_secs(5);
-/// Longest wait for interest in the chunks, since clients may subscribe only after the answer.
+/// Timeout for interest in the deliver subject. Clients may subscribe only after they get the response.
 const INTEREST_WITHIN: Duration = Duration::from_secs(2);
 
 /// Options of a snapshot request.
@@ -31,7 +32,7 @@ pub(super) struct Wanted {
     pub(super) window: usize,
 }
 
-/// Unacknowledged bytes.
+/// The flow control window: counts unacknowledged bytes.
 #[derive(Debug, Default)]
 struct Window {
     flying: AtomicUsize,
@@ -60,15 +61,15 @@ impl Service for Window {
     }
 }
 
-/// Messages still to be packed; the archive's head is packed already.
+/// An archive in progress: its head is packed, and the messages of `snapshot` remain.
 pub(super) struct Packing {
     pub(super) packer: Packer,
     pub(super) snapshot: Snapshot,
 }
 
 impl Packing {
-    /// Packs the next messages from `from` on, in a blocking thread since reading may wait for the disk. Returns where
-    /// to continue, if there is more.
+    /// Packs the next messages starting at `from`, on a blocking thread since it reads from disk. Returns the sequence
+    /// to continue at, if any.
     async fn pack(self, from: Seq) -> Result<(Self, Option<Seq>), JoinError> {
         let packed = tokio::task::spawn_blocking(move || {
             let Self { mut packer, snapshot } = self;
@@ -79,7 +80,7 @@ impl Packing {
     }
 }
 
-/// Sends a snapshot of a stream.
+/// Sends the snapshot, followed by an end marker or an error status.
 pub(super) async fn send(name: &str, account: &JsAccount, wanted: &Wanted, packing: Packing) {
     let mut wire = account.wire();
     let id = natterjack_subject::names::nuid(&mut rand::random);
@@ -116,8 +117,8 @@ pub(super) async fn send(name: &str, account: &JsAccount, wanted: &Wanted, packi
     account.account.unsubscribe_all(&[sub]);
 }
 
-/// Waits for interest in exactly the subject of the chunks, up to a limit. A client whose replies all go to one
-/// wildcard may subscribe to it only after the answer.
+/// Waits up to [`INTEREST_TIMEOUT`] for a subscription to exactly the deliver subject. A client with a wildcard inbox
+/// may create that subscription only after the response.
 async fn somebody(account: &Account, window: &Window, wanted: &Wanted) {
     let heard = async {
         while !account.is_subscribed(wanted.deliver.as_bytes(), None) {
@@ -141,7 +142,7 @@ impl Outgoing<'_> {
         self.wire.has_interest(self.wanted.deliver.as_bytes(), None)
     }
 
-    /// Sends all full chunks and keeps the rest.
+    /// Packs and sends the archive in full chunks. The remainder stays in `buffer`.
     async fn all(&mut self, mut packing: Packing) -> Result<(), &'static str> {
         let mut from = Some(packing.snapshot.state().first_seq);
         while let Some(at) = from {
@@ -183,7 +184,7 @@ impl Outgoing<'_> {
         if !self.ready.is_empty() {
             self.wire.send(to, None, &[], &self.ready);
         }
-        // As on nats-server, a snapshot of a single chunk ends with an empty message without status.
+        // As in nats-server, a single-chunk snapshot ends with an empty message that has no status.
         let status: &[u8] = if self.index == 0 {
             b""
         } else {

@@ -1,5 +1,5 @@
-//! Configurations and limits that a new stream configuration is checked against. Indexed, so that a check takes as long
-//! with thousands of streams as with one.
+//! The existing stream configs and limits that a new config is validated against. They are indexed, so that validation
+//! does not slow down with thousands of streams.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use natterjack_jsapi::stream::{Storage, StreamConfig};
 use natterjack_subject::sublist::{Sublist, Subscriber};
 use parking_lot::RwLockReadGuard;
 
-/// A subject of a stream.
+/// One of a stream's subjects.
 #[derive(Debug, Clone)]
 struct OwnedSubject {
     group: u64,
-    /// Index among the stream's subjects.
+    /// Position in the stream's subject list.
     place: usize,
     subject: Box<[u8]>,
 }
@@ -35,7 +35,6 @@ impl Subscriber for OwnedSubject {
     }
 }
 
-/// Subjects of a stream with this configuration.
 fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = OwnedSubject> {
     config
         .subjects
@@ -48,12 +47,12 @@ fn subjects(group: u64, config: &StreamConfig) -> impl Iterator<Item = OwnedSubj
         })
 }
 
-/// Configurations of all streams of an account, by name and by subject, with the storage they reserve.
+/// The stream configs of an account, indexed by name and by subject, and the storage that they reserve.
 #[derive(Debug)]
 pub(super) struct Directory {
     streams: HashMap<String, (u64, Arc<StreamConfig>)>,
     subjects: Sublist<OwnedSubject>,
-    /// Bytes reserved by all file streams and by all memory streams.
+    /// Bytes reserved through `max_bytes`: by file streams, then by memory streams.
     reserved: [i128; 2],
 }
 
@@ -68,18 +67,17 @@ impl Default for Directory {
 }
 
 impl Directory {
-    /// Adds or updates a stream.
+    /// Inserts or replaces a stream's config.
     pub(super) fn put(&mut self, group: u64, config: Arc<StreamConfig>) {
         self.remove(&config.name);
         for kept in subjects(group, &config) {
-            // Invalid subjects, which old configurations may have, overlap with nothing.
+            // Old configs may have invalid subjects. Those overlap with nothing.
             let _invalid = self.subjects.insert(kept);
         }
         self.reserved[place_of(config.storage)] += i128::from(config.max_bytes.max(0));
         self.streams.insert(config.name.clone(), (group, config));
     }
 
-    /// Removes a stream.
     pub(super) fn remove(&mut self, name: &str) {
         let Some((group, config)) = self.streams.remove(name) else {
             return;
@@ -90,7 +88,7 @@ impl Directory {
         self.reserved[place_of(config.storage)] -= i128::from(config.max_bytes.max(0));
     }
 
-    /// Bytes reserved by all streams of this storage except `except`.
+    /// Bytes reserved by all streams with this storage type, other than the stream `except`.
     pub(super) fn reserved(&self, storage: Storage, except: &str) -> i128 {
         let own = self.streams.get(except).filter(|(_, own)| own.storage == storage);
         self.reserved[place_of(storage)] - own.map_or(0, |(_, own)| i128::from(own.max_bytes.max(0)))
@@ -122,7 +120,7 @@ impl Streams for Directory {
     }
 }
 
-/// An account's streams and limits at one moment. Holds locks, so it must not live across an await.
+/// A consistent view of an account's stream configs and limits. Holds a lock, so it must not live across an await.
 #[derive(Debug)]
 pub(super) struct Configs<'a> {
     pub(super) directory: RwLockReadGuard<'a, Directory>,
@@ -132,17 +130,16 @@ pub(super) struct Configs<'a> {
 }
 
 impl Configs<'_> {
-    /// Visible streams.
+    /// The visible streams.
     pub(super) fn streams(&self) -> &dyn Streams {
         if self.is_enabled { &*self.directory } else { &Alone }
     }
 
-    /// The configuration of a stream.
     pub(super) fn get(&self, name: &str) -> Option<&StreamConfig> {
         self.streams().config(name)
     }
 
-    /// Context for checks of configurations.
+    /// The context for validating a config.
     pub(super) fn context(&self, pedantic: bool) -> Context<'_> {
         Context {
             environment: &self.environment,

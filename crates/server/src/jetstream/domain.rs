@@ -3,7 +3,7 @@
 
 use natterjack_subject::transform::Mapping;
 
-/// Subjects after `$JS.<domain>.API.`, and the subjects they map to.
+/// Suffixes of `$JS.<domain>.API.`, and the subjects that they map to.
 const MAPPED: [(&str, &str); 9] = [
     ("INFO", "$JS.API.INFO"),
     ("STREAM.>", "$JS.API.STREAM.>"),
@@ -16,8 +16,8 @@ const MAPPED: [(&str, &str); 9] = [
     ("$OBJ.>", "$OBJ.>"),
 ];
 
-/// Mappings of an account: the configured ones, those of the server's domain, and those to the domain `theirs` with the
-/// account's JetStream.
+/// Returns an account's mappings: the configured ones, those from the server's `domain` to the plain API, and those
+/// from the plain API to `account_domain`, where the account's JetStream runs.
 pub(crate) fn mappings(configured: &[Mapping], domain: &str, theirs: Option<&String>) -> Vec<Mapping> {
     let mut all = configured.to_vec();
     let mut add = |source: String, destination: String| {
@@ -26,7 +26,7 @@ pub(crate) fn mappings(configured: &[Mapping], domain: &str, theirs: Option<&Str
     for (rest, destination) in MAPPED.iter().filter(|_| !domain.is_empty()) {
         add(format!("$JS.{domain}.API.{rest}"), (*destination).to_owned());
     }
-    // A name with wildcards is accepted, but maps nothing.
+    // A domain name with wildcards is accepted, but maps nothing.
     if let Some(theirs) = theirs.filter(|name| !name.is_empty()) {
         for (rest, source) in MAPPED {
             add(source.to_owned(), format!("$JS.{theirs}.API.{rest}"));

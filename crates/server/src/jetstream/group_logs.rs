@@ -1,4 +1,5 @@
-//! Logs of consumers' own raft groups in this server's store. The local list names them beside the replicas of streams.
+//! Opens and removes the logs of consumer raft groups in the local store. The catalog lists them next to the stream
+//! replicas.
 
 use std::io;
 use std::sync::Arc;
@@ -10,16 +11,15 @@ use natterjack_raft::member::JournalLog;
 use super::JetStream;
 use crate::spawn::aside;
 
-/// A log that was opened.
 #[derive(Clone)]
 pub(super) struct Opened {
     pub(super) log: Arc<JournalLog>,
-    /// Whether this server had it before.
+    /// Whether the catalog listed the log before it was opened.
     pub(super) is_known: bool,
 }
 
 impl JetStream {
-    /// Opens the log of group `number`, and creates it if missing.
+    /// Opens the log of consumer group `group_id`, and creates it if it is missing.
     pub(super) async fn open_group_log(&self, number: u64) -> io::Result<Opened> {
         let known = self.meta.read(|meta| meta.replica(number));
         let local = known.unwrap_or_else(|| self.next_group());
@@ -34,13 +34,13 @@ impl JetStream {
         })
     }
 
-    /// Groups of the consumers of `stream` that have a log here.
+    /// Ids of the consumer groups of `stream` that have a local log.
     pub(super) fn group_logs(&self, stream: u64) -> Vec<u64> {
         let all = consumer_group_number(stream, 0)..=consumer_group_number(stream, u32::MAX);
         self.meta.read(|meta| meta.replicas_in(all).collect())
     }
 
-    /// Removes the log of a group whose member has stopped.
+    /// Removes the log of a consumer group. Its local member must have stopped.
     pub(super) async fn remove_group_log(&self, number: u64) {
         let Some(local) = self.meta.read(|meta| meta.replica(number)) else {
             return;
@@ -51,7 +51,7 @@ impl JetStream {
         }
     }
 
-    /// Removes logs whose streams have no replica here; a stop may have cut their removal short.
+    /// Removes the logs whose stream has no local replica. They remain if a stop interrupted the replica's removal.
     pub(super) async fn remove_orphaned_logs(&self) {
         let orphans: Vec<u64> = self.meta.read(|meta| {
             let is_orphan =

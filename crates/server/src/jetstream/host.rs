@@ -1,4 +1,4 @@
-//! The server as JetStream sees it: name, configuration, router, other servers. This folder uses nothing else of it.
+//! JetStream's interface to the server that it runs in: identity, configuration, routing and other servers.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -14,48 +14,44 @@ use crate::peers::Peers;
 use crate::route::Cluster;
 use crate::router::lane::Lane;
 
-/// A server that JetStream runs in.
+/// The server that JetStream runs in.
 pub(crate) trait Host: Debug + Send + Sync {
-    /// Its name.
     fn name(&self) -> &str;
 
-    /// Its public key.
+    /// The server's public key.
     fn id(&self) -> &str;
 
-    /// Options at start.
+    /// The options at start-up.
     fn options(&self) -> &Options;
 
-    /// Current configuration.
+    /// The current configuration, including reloads.
     fn live(&self) -> Arc<Live>;
 
-    /// Its accounts.
     fn accounts(&self) -> &Accounts;
 
-    /// Has the resolver fetch the account `name` if it is missing; ends when that is done or has failed.
+    /// Fetches the account `name` from the resolver if it is not loaded. Completes on success or failure.
     fn fetch_account(self: Arc<Self>, name: String) -> BoxFuture<'static, ()>;
 
-    /// Name of the system account.
     fn system_account(&self) -> &str;
 
-    /// Its cluster, if it belongs to one.
     fn cluster(&self) -> Option<&Arc<Cluster>>;
 
-    /// Whether it is a leaf node that is configured to join the JetStream of its hub.
+    /// Whether the server is a leaf node configured to join its hub's meta group.
     fn extends_hub(&self) -> bool;
 
-    /// Names of all clusters that can share streams, including this one; none without gateways.
+    /// Names of all clusters that can share streams, including this one. Empty without gateways.
     fn clusters(&self) -> BTreeSet<String>;
 
-    /// Whether gateways lead to clusters that keep a list of streams of their own, as those of nats-server do.
+    /// Whether a gateway leads to a foreign cluster: one with a separate meta group, such as a nats-server cluster.
     fn has_other_lists(&self) -> bool;
 
-    /// The other servers with JetStream, if there are any.
+    /// The transport to the other JetStream servers, if there are any.
     fn peers(&self) -> Option<&Arc<Peers>>;
 
-    /// A lane into `account`.
+    /// Creates a dispatcher that publishes in `account`.
     fn lane(self: Arc<Self>, account: &Arc<Account>) -> Lane;
 
-    /// Turns JetStream off until the next start. Returns at once, since the caller's task ends with it.
+    /// Disables JetStream until the next start. Does not wait for the shutdown, which also ends the caller's task.
     fn disable_jetstream(self: Arc<Self>);
 
     /// Histograms for JetStream metrics.
@@ -68,7 +64,7 @@ pub(crate) trait Host: Debug + Send + Sync {
     fn publish(self: Arc<Self>, subject: &[u8], json: &[u8]);
 }
 
-/// Publishes an advisory in the system account, if it has interest.
+/// Publishes an advisory in the system account. Calls `json` only if `subject` has interest.
 pub(super) fn advise(host: &Arc<dyn Host>, subject: &str, json: impl FnOnce() -> Vec<u8>) {
     if host.is_heard(subject.as_bytes()) {
         Arc::clone(host).publish(subject.as_bytes(), &json());

@@ -1,4 +1,4 @@
-//! The inbox of a stream's task: copied messages in a few buffers, and all items in order.
+//! The inbox of a stream's task: an ordered list of items, with the bytes of their messages copied into a few buffers.
 
 use std::ops::Range;
 
@@ -10,28 +10,26 @@ use crate::clock;
 use crate::mailbox::Pile;
 use crate::router::message::Routed;
 
-/// Least size of bodies that are shared instead of copied, bytes.
+/// Body size from which a shared body is referenced instead of copied.
 const SHARE_BYTES_MIN: usize = 8 * 1024;
-/// Size of the inbox's own buffer, bytes. Further messages go to buffers that all streams share.
+/// Size of the inbox's own buffer. Further messages go to buffers from a pool that all streams share.
 const OWN_BYTES_MAX: usize = 64 * 1024;
-/// Most items for which room is kept between rounds.
+/// Capacity of the item list that is retained between rounds.
 const ITEMS_KEPT_MAX: usize = 4096;
 
-/// Configured limit of queued messages, above which they are refused. Without one, publishers wait.
+/// Configured limits of queued messages, above which messages are rejected. Without limits, publishers are throttled.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Room {
-    /// Messages.
     pub(super) messages: usize,
-    /// Their bytes.
     pub(super) bytes: usize,
 }
 
-/// A message refused because the queue is full.
+/// A message that was rejected because the queue is full.
 #[derive(Debug)]
 pub(super) struct Refused {
-    /// Its reply.
+    /// Holds only the reply subject.
     pub(super) kept: BufferedMessage,
-    /// Limit that it exceeded, in the words of nats-server's log.
+    /// The exceeded limit, as nats-server's log names it.
     pub(super) limit: &'static str,
 }
 
@@ -41,7 +39,7 @@ pub(super) type Call = Box<dyn FnOnce(&mut StreamTask) + Send>;
 /// Location of a message in the buffers.
 #[derive(Debug, Clone)]
 pub(super) struct BufferedMessage {
-    /// Number of its shared buffer; `None` for the inbox's own.
+    /// Index of the pooled buffer; `None` for the inline buffer.
     buffer: Option<u32>,
     subject: Range<usize>,
     reply: Option<Range<usize>>,
@@ -50,23 +48,23 @@ pub(super) struct BufferedMessage {
     headers_len: usize,
 }
 
-/// An item of the inbox.
+/// An event for the stream's task.
 pub(super) enum Item {
     /// A published message.
     Publish(BufferedMessage),
-    /// A refused message.
+    /// A rejected message, whose publisher needs an error.
     Refused(Refused),
     /// A pull request; the last token of its subject is the consumer.
     Pull(BufferedMessage),
     /// An acknowledgement.
     Ack(BufferedMessage),
-    /// An answer to a flow control request.
+    /// A reply to a flow control request.
     Flow(BufferedMessage),
-    /// The oldest entry in flight is durable, or failed.
+    /// The oldest in-flight log entry became durable, or failed.
     Committed(Result<(), AppendError>),
     /// The interest in a consumer's deliver subject may have changed.
     Interest(u32),
-    /// Anything else.
+    /// A closure from another task.
     Call(Call),
 }
 
@@ -85,7 +83,7 @@ impl std::fmt::Debug for Item {
     }
 }
 
-/// All items since the last round.
+/// The items that were queued since the last round.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
     pub(super) items: Vec<Item>,
@@ -93,11 +91,11 @@ pub(super) struct Inbox {
     more: Vec<Buffer>,
     /// Number of published messages.
     messages: usize,
-    /// Their size, bytes.
+    /// Total size of the published messages.
     message_bytes: usize,
-    /// Bytes as the mailbox counts them.
+    /// Bytes that all items count for in the mailbox.
     pub(super) bytes: usize,
-    /// When the first message arrived, nanoseconds.
+    /// Monotonic time at which the first published message arrived.
     pub(super) received_ns: u64,
 }
 
@@ -107,13 +105,13 @@ impl Pile for Inbox {
     }
 }
 
-/// Weight of a message in a mailbox, bytes.
+/// Bytes that a message counts for in a mailbox.
 pub(super) fn weight(message: &Routed<'_>) -> usize {
     message.subject.len() + message.reply.map_or(0, <[u8]>::len) + message.body.len() + 64
 }
 
 impl Inbox {
-    /// A buffer with room for `bytes`, and its number.
+    /// Returns the index of a buffer with room for `bytes`, and that buffer.
     fn room_for(&mut self, bytes: usize) -> (Option<u32>, &mut Vec<u8>) {
         if self.own.len() + bytes <= OWN_BYTES_MAX {
             return (None, &mut self.own);
@@ -127,7 +125,7 @@ impl Inbox {
         (u32::try_from(last).ok(), &mut self.more[last].bytes)
     }
 
-    /// Copies `message` into a buffer.
+    /// Copies `message` into the buffers, without adding an item.
     pub(super) fn keep(&mut self, message: &Routed<'_>) -> BufferedMessage {
         self.bytes += weight(message);
         let shared = message.shared.filter(|b| b.len() >= SHARE_BYTES_MIN).cloned();
@@ -150,7 +148,7 @@ impl Inbox {
         }
     }
 
-    /// Adds a published message, or only its reply subject if the queue is full.
+    /// Queues a published message, or its rejection if that would exceed `limits`.
     pub(super) fn take_in(&mut self, message: &Routed<'_>, room: Room) {
         let bytes = message.subject.len() + message.reply.map_or(0, <[u8]>::len) + message.body.len();
         let limit = if self.messages >= room.messages {
@@ -161,7 +159,7 @@ impl Inbox {
             None
         };
         if let Some(limit) = limit {
-            // The mailbox counted the whole message, so the item has that weight.
+            // The mailbox has counted the whole message, so the rejection must count for as much.
             let rest = weight(message);
             let reply = Routed {
                 reply: message.reply,
@@ -180,13 +178,13 @@ impl Inbox {
         self.items.push(Item::Publish(kept));
     }
 
-    /// Adds the refusal of a message, of which `reply` has only the reply subject.
+    /// Queues the rejection of a message. `reply` holds only that message's reply subject.
     pub(super) fn refuse(&mut self, reply: &Routed<'_>, limit: &'static str) {
         let kept = self.keep(reply);
         self.items.push(Item::Refused(Refused { kept, limit }));
     }
 
-    /// A message that was kept.
+    /// Returns a view of a buffered message.
     pub(super) fn message<'a>(&'a self, kept: &'a BufferedMessage) -> Routed<'a> {
         let bytes = kept.buffer.map_or(&self.own, |n| &self.more[n as usize].bytes);
         Routed {
@@ -202,7 +200,7 @@ impl Inbox {
         }
     }
 
-    /// Empties it for the next round.
+    /// Empties the inbox for reuse.
     pub(super) fn clear(&mut self) {
         self.items.clear();
         (self.messages, self.message_bytes, self.bytes) = (0, 0, 0);

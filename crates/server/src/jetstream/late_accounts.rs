@@ -1,5 +1,5 @@
-//! Accounts that come after the start, by a reload or from a resolver: opens their stored streams, and has the resolver fetch
-//! those that JetStream needs without a login on this server.
+//! Accounts that are added after start-up, by a reload or by the resolver. Opens their stored streams, and fetches the
+//! accounts that JetStream needs although no client has logged in to them on this server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -15,15 +15,15 @@ use crate::account::Account;
 use crate::clock;
 use crate::spawn::aside;
 
-/// Between looks for missing accounts, and the first pause after a failed fetch, which doubles up to the second.
+/// Interval of the checks for missing accounts, and the first retry delay after a failed fetch. That delay doubles up
+/// to [`RETRY_DELAY_MAX`].
 const AGAIN: Duration = Duration::from_millis(500);
 const AGAIN_MAX: Duration = Duration::from_secs(300);
-/// Longest time that a login waits for other servers to fetch its account.
+/// How long a login waits for the other servers to fetch its account.
 const SHARE_MAX: Duration = Duration::from_secs(1);
 
 impl JetStream {
-    /// Takes in an account that was added while the server runs, with its earlier streams. Its limits come with
-    /// [`Self::reconfigure`].
+    /// Adds an account at run time, and opens its stored streams. [`Self::reconfigure`] applies its limits afterwards.
     pub(crate) fn adopt(self: &Arc<Self>, account: Arc<Account>) {
         let name = Arc::clone(&account.name);
         if self.account(&name).is_some() {
@@ -53,13 +53,13 @@ impl JetStream {
         self.open_api(account);
     }
 
-    /// Names of the accounts that have JetStream.
+    /// Names of the accounts that have JetStream enabled.
     pub(super) fn enabled_accounts(&self) -> Vec<String> {
         let enabled = self.accounts().into_iter().filter(|account| account.is_enabled());
         enabled.map(|account| account.account.name.to_string()).collect()
     }
 
-    /// Has the other servers fetch the account `name`: any of them may have to answer its first request.
+    /// Asks the other servers to fetch the account `name`, since any of them may have to handle its first request.
     pub(crate) async fn share_account(&self, name: &str) {
         let Some(group) = self.group() else { return };
         let question = requests::FetchAccount {
@@ -73,7 +73,7 @@ impl JetStream {
         let _late = timeout(SHARE_MAX, join_all(others.map(|id| group.ask(id, &question)))).await;
     }
 
-    /// Accounts with streams that this server has or is to have.
+    /// Accounts with a stream that is stored on this server or assigned to it.
     fn needed_accounts(&self) -> BTreeSet<String> {
         let mut needed: BTreeSet<String> = self
             .meta
@@ -91,16 +91,16 @@ impl JetStream {
     }
 }
 
-/// Accounts with JetStream on any server.
+/// Accounts that have JetStream enabled on any online server.
 async fn accounts_of_all(group: &MetaGroup) -> BTreeSet<String> {
     let servers = group.peers.there().into_iter();
     let asked = servers.map(|id| group.ask(id, &requests::Accounts));
     join_all(asked).await.into_iter().flatten().flatten().collect()
 }
 
-/// Fetches needed accounts for as long as JetStream runs. A new leader of the meta group needs those of all servers.
+/// Fetches missing accounts until JetStream shuts down. A new meta leader also needs the accounts of all other servers.
 pub(super) async fn fetch_needed(jetstream: Weak<JetStream>) {
-    // Time of the next try, and the pause before it.
+    // For each missing account: the time of the next attempt, and the delay after that attempt.
     let mut tries: BTreeMap<String, (Instant, Duration)> = BTreeMap::new();
     let mut of_others = None;
     loop {

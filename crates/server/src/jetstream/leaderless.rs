@@ -1,7 +1,8 @@
-//! Tells the router whether a stream is between two leaders, and which subjects are the stream's.
+//! Lets the router find the stream that a subject belongs to, and whether that stream is between two leaders.
 //!
-//! Only the leader subscribes to the pulls of all consumers, `$JS.API.CONSUMER.MSG.NEXT.<stream>.*`. That subscription is its
-//! marker: it is made after the leader's others and ends before them, so a server that sees it sees them all.
+//! Only a stream's leader subscribes to `$JS.API.CONSUMER.MSG.NEXT.<stream>.*`. That subscription is the leader marker:
+//! it is added after the leader's other subscriptions and removed before them, so a server that sees the marker sees
+//! them all.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,25 +18,25 @@ use crate::router::sub::{Sub, SubRef, Target};
 
 const PULL_PREFIX: &[u8] = b"$JS.API.CONSUMER.MSG.NEXT.";
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
-/// Tokens after the prefix of a short ack subject. The long form has domain and account before them.
+/// Tokens after the prefix of a v1 ack subject. A v2 subject has the domain and the account hash before them.
 const ACK_TOKENS: usize = 7;
 
-/// Header block of a pull request that the client's server sends again after a crash of the leader.
+/// Header block of a pull request that the client's server resends after the leader crashed.
 pub(crate) const REPEATED_PULL: &[u8] = b"NATS/1.0\r\nNatterjack-Repeated: true\r\n\r\n";
 
-/// Subject of pull requests.
+/// The subject of pull requests for `consumer`.
 pub(super) fn pull_subject(stream: &str, consumer: &[u8]) -> Vec<u8> {
     [PULL_PREFIX, stream.as_bytes(), b".", consumer].concat()
 }
 
-/// The stream in the subject of a pull request.
+/// The stream name in the subject of a pull request.
 #[inline]
 pub(crate) fn pulled_stream(subject: &[u8]) -> Option<&[u8]> {
     let rest = subject.strip_prefix(PULL_PREFIX)?;
     tokens(rest).next().filter(|_| tokens(rest).count() == 2)
 }
 
-/// The stream in the subject of a pull request or an ack.
+/// The stream name in the subject of a pull request or an ack.
 pub(crate) fn consumer_stream(subject: &[u8]) -> Option<&[u8]> {
     let Some(rest) = subject.strip_prefix(ACK_PREFIX) else {
         return pulled_stream(subject);
@@ -56,12 +57,12 @@ pub(crate) fn may_be_stream(sub: &Sub) -> bool {
         }
 }
 
-/// The stream whose leader `sub` is the marker of.
+/// Returns the stream's name if `sub` is a leader marker.
 pub(crate) fn marked_stream(sub: &Sub) -> Option<&[u8]> {
     pulled_stream(&sub.subject).filter(|_| sub.subject.ends_with(b".*") && may_be_stream(sub))
 }
 
-/// Whether this server sees a leader of `stream` that is not handing over.
+/// Whether this server sees a leader of `stream` that is not in a handover.
 pub(crate) fn has_leader(account: &Account, stream: &Assigned) -> bool {
     let (name, mut found) = (&stream.config.name, MatchSet::default());
     let subject = pull_subject(name, b"_");
@@ -76,7 +77,7 @@ fn has_successors(registry: &Registry, stream: &Assigned) -> bool {
     stream.members.len() > 1 || registry.origin(stream.group).is_some()
 }
 
-/// The stream `name`, if another server can succeed its leader.
+/// Returns the assignment of the stream `name`, if another server can take over as its leader.
 pub(crate) fn replicated_stream(lane: &Lane, name: &[u8]) -> Option<Arc<Assigned>> {
     let name = std::str::from_utf8(name).ok()?;
     lane.server.jetstream()?.group()?.read(|registry| {
@@ -85,8 +86,8 @@ pub(crate) fn replicated_stream(lane: &Lane, name: &[u8]) -> Option<Arc<Assigned
     })
 }
 
-/// The stream that should have taken `message`, if it can have a leader. Publishes without a reply subject do not count, so
-/// that those without subscribers stay cheap.
+/// Returns the stream that should have received `message`, if that stream can elect a leader. Ignores publishes without
+/// a reply subject, so that publishing without subscribers stays cheap.
 pub(crate) fn awaited_stream(lane: &Lane, message: &Routed<'_>) -> Option<Arc<Assigned>> {
     let stream = if let Some(name) = consumer_stream(message.subject) {
         replicated_stream(lane, name)?

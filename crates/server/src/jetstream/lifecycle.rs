@@ -1,4 +1,4 @@
-//! Stops JetStream while the server continues.
+//! Shuts JetStream down while the rest of the server keeps running.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::services;
 use super::stream::Stream;
 
 impl JetStream {
-    /// Stops JetStream and frees everything, so that it can start again.
+    /// Stops JetStream and releases its subscriptions, tasks and directory lock, so that it can be started again.
     pub(crate) async fn retire(&self) {
         let mut serving = std::mem::take(&mut *self.serving.lock());
         for (account, sub) in &serving.subs {
@@ -40,7 +40,7 @@ impl JetStream {
                 end(&stream).await;
             }
         }
-        // Breaks a cycle of references.
+        // Accounts refer back to JetStream, so this breaks a reference cycle.
         self.accounts.lock().clear();
         drop(self.lock.lock().take());
     }

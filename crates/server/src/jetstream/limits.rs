@@ -1,4 +1,4 @@
-//! Limits of accounts and streams from the configuration, and checks for free resources.
+//! Reads the server and account limits from the configuration, applies them on reload, and checks for free resources.
 
 use std::iter::Sum;
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use super::{JetStream, JsAccount};
 use crate::account::GLOBAL_ACCOUNT;
 use crate::operator;
 
-/// Limits of batches, as configured.
 pub(super) fn batch_limits(options: &Options) -> BatchLimits {
     let options = &options.jetstream;
     BatchLimits {
@@ -31,7 +30,7 @@ pub(super) fn batch_limits(options: &Options) -> BatchLimits {
     )
 }
 
-/// Configured limit of queued messages per stream.
+/// The configured limits of queued messages per stream.
 pub(super) fn room(options: &Options) -> Room {
     let options = &options.jetstream;
     Room {
@@ -53,7 +52,7 @@ fn account_limits(limits: &AccountJetStream) -> Limits {
     }
 }
 
-/// Configured server limits of streams and consumers.
+/// The configured server-wide limits for streams and consumers.
 pub(super) fn server_limits(jetstream: &JetStream) -> ServerLimits {
     let live = jetstream.host.live();
     let options = &live.options.jetstream;
@@ -65,7 +64,7 @@ pub(super) fn server_limits(jetstream: &JetStream) -> ServerLimits {
     }
 }
 
-/// Bytes reserved for accounts, in memory and on disk.
+/// Bytes of memory and file storage that are reserved for accounts.
 #[derive(Debug, Clone, Copy, Default)]
 struct Promised {
     memory: u128,
@@ -73,7 +72,7 @@ struct Promised {
 }
 
 impl Promised {
-    /// Resources reserved by `allowances`; accounts without limit reserve nothing.
+    /// The resources that `allowances` reserve. An unlimited account reserves nothing.
     fn of(allowances: &Allowances) -> Self {
         let bytes = |n: i64| u128::try_from(n).unwrap_or(0);
         let limits = allowances.each().map(|(_, limits)| Self {
@@ -83,7 +82,7 @@ impl Promised {
         limits.sum()
     }
 
-    /// Subtracts `part`, which is included.
+    /// Subtracts `part`, which `self` includes.
     fn without(self, part: Self) -> Self {
         Self {
             memory: self.memory.saturating_sub(part.memory),
@@ -109,8 +108,8 @@ fn not_enough(error: &ApiError) -> String {
 }
 
 impl JetStream {
-    /// Checks that the server has the resources reserved for accounts. In a cluster an account's limits apply to all servers
-    /// together, and more may join, so any limit is accepted.
+    /// Checks that the server has the `reserved` resources. Always succeeds in clustered mode, where an account's
+    /// limits apply to all servers together and more servers may join.
     ///
     /// # Errors
     /// 10028 or 10047.
@@ -127,10 +126,10 @@ impl JetStream {
         Ok(())
     }
 
-    /// Checks that the server has the resources reserved for all its accounts.
+    /// Checks that the server has the resources that all its accounts reserve.
     ///
     /// # Errors
-    /// The text for the log.
+    /// A message for the log.
     pub(super) fn check_reserved(&self) -> Result<(), String> {
         let accounts = self.accounts();
         let allowances = accounts
@@ -158,7 +157,7 @@ impl JetStream {
         self.reconfigure_accounts();
     }
 
-    /// Applies the configured memory and storage; other values were measured at the start.
+    /// Applies `max_file_store` and `max_memory_store` if they are configured. Defaults stay as measured at start-up.
     fn take_room(&self) {
         let live = self.host.live();
         let options = &live.options.jetstream;
@@ -173,9 +172,9 @@ impl JetStream {
         }
     }
 
-    /// Applies the account limits of the configuration. An account that would reserve too much keeps its limits (jetstream.go
-    /// `configAllJetStreamAccounts`, which stops there, at a random account), and so does an account that the configuration
-    /// does not name.
+    /// Applies the configured account limits. An account keeps its old limits if the new ones would reserve too much,
+    /// or if the configuration does not name it. In the first case nats-server also skips the remaining accounts, in
+    /// random order (jetstream.go `configAllJetStreamAccounts`).
     fn reconfigure_accounts(&self) {
         let live = self.host.live();
         let accounts = self.accounts();
@@ -202,7 +201,7 @@ impl JetStream {
         }
     }
 
-    /// Limits of an account; `None` if JetStream is disabled for it.
+    /// The configured limits of an account; `None` if JetStream is disabled for it.
     pub(super) fn allowances_of(&self, name: &str) -> Option<Allowances> {
         let live = self.host.live();
         let accounts = &live.options.accounts;
@@ -216,14 +215,14 @@ impl JetStream {
             let limits = account.jetstream.as_ref().map(account_limits);
             return limits.map(Allowances::of_all);
         }
-        // A system account alone does not count as configured accounts.
+        // The global account gets JetStream only if no account other than the system account is configured.
         let only_global = || accounts.iter().all(|a| *a.name == *self.host.system_account());
         (name == GLOBAL_ACCOUNT && only_global()).then(|| Allowances::of_all(Limits::unlimited()))
     }
 }
 
 impl JsAccount {
-    /// Resources reserved for the account while JetStream is enabled.
+    /// The resources reserved for the account; none while JetStream is disabled.
     fn promised(&self) -> Promised {
         if self.is_enabled() {
             Promised::of(&self.environment.load().allowances)
@@ -246,24 +245,25 @@ impl JsAccount {
         }
         self.change(|environment| environment.allowances = allowances);
         drop(usage);
-        // A stream's tier may have come or gone.
+        // A stream's tier may have been added or removed.
         for stream in self.held() {
             let charge = self.charge(&stream.config());
             stream.call(move |task| task.group.set_charge(charge));
         }
     }
 
-    /// Changes the environment that the account's streams see.
+    /// Replaces the account's environment with a changed copy.
     fn change(&self, change: impl FnOnce(&mut Environment)) {
         let mut environment = (*self.environment.load_full()).clone();
         change(&mut environment);
         self.environment.store(Arc::new(environment));
     }
 
-    /// Limits for the consumer `config` of a stream: those of the tier of its own replicas.
+    /// Returns the limits for a consumer with `config`. The tier depends on the consumer's replica count, not the
+    /// stream's.
     ///
     /// # Errors
-    /// nats-server's, when the account has no limits for that tier.
+    /// nats-server's error if the account has no limits for that tier.
     pub(super) fn consumer_limits(
         &self,
         group: &mut StreamGroup,
@@ -278,13 +278,13 @@ impl JsAccount {
             stream.max_consumers > 0,
         );
         let replicas = |config: &ConsumerConfig| consumer::replicas(config, retention, all);
-        // Mirrors and sources also work in accounts without the tier R1.
+        // Mirrors and sources must also work in accounts without an R1 tier.
         let own = if config.direct { all } else { replicas(config) };
         let account = allowances.limits(own)?;
         let max_consumers = match account.max_consumers {
             ..=0 if has_own_limit => 0,
             ..=0 => server.default_max_consumers,
-            // The stream compares the limit with its consumers of all tiers.
+            // The stream compares the limit with its consumers of all tiers, so add those of the other tiers.
             most if allowances.has_tiers() => {
                 let consumers = group.consumers();
                 let configs = consumers.ids().filter_map(|id| consumers.config(id));
@@ -301,11 +301,11 @@ impl JsAccount {
         })
     }
 
-    /// Checks that account and server have the resources for a stream of this configuration, in addition to existing
-    /// ones.
+    /// Checks that the account and the server can reserve storage for a stream with `config`, in addition to the
+    /// existing streams.
     ///
     /// # Errors
-    /// nats-server's.
+    /// nats-server's error for the exceeded limit.
     pub(super) fn check_room(&self, config: &StreamConfig) -> Result<(), ApiError> {
         self.environment
             .load()

@@ -1,5 +1,5 @@
-//! Periodic maintenance of the store: saves the list of streams, and logs damage, failures, and when writing stops and
-//! resumes. Repairs nothing.
+//! Periodic maintenance of the store: checkpoints the catalog and the meta state, reports the disk's state to peers,
+//! and logs damage, failures, and when writes stop and resume. It repairs nothing itself.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -15,16 +15,14 @@ use super::host::advise;
 use super::stream_task::StreamTask;
 use crate::clock;
 
-/// Interval of the maintenance.
 const LOOK: Duration = Duration::from_secs(1);
-/// Wait of an entry after which the disk counts as hung.
+/// Duration of a journal write after which the disk counts as hung.
 const HANGS_AFTER: Duration = Duration::from_secs(10);
-/// Time after which a lasting failure is logged again.
+/// Interval at which a persistent failure is logged again.
 const REPEAT: Duration = Duration::from_secs(60);
-/// Most different failures remembered in that time.
+/// Maximum number of distinct failures that are logged in that interval.
 const TROUBLES_MAX: usize = 100;
 
-/// Subject of the advisory that the disk is full.
 const OUT_OF_STORAGE: &str = "$JS.EVENT.ADVISORY.SERVER.OUT_OF_STORAGE";
 
 /// nats-server's advisory that the disk is full (events.go `JSServerOutOfSpaceAdvisory`).
@@ -38,17 +36,17 @@ fn out_of_space(name: &str, id: &str, domain: &String) -> Vec<u8> {
     })
 }
 
-/// Reports that were logged already.
+/// Remembers what has been logged, so that only changes are logged.
 #[derive(Debug, Default)]
 struct Said {
     damage: usize,
     stopped: Option<Health>,
     hangs: bool,
-    /// Failed operations that are being repeated, and when each was logged.
+    /// Failed operations that are being retried, and when each was logged.
     troubles: HashMap<String, Instant>,
 }
 
-/// Runs until JetStream ends.
+/// Runs the maintenance until JetStream shuts down.
 pub(super) async fn keep(jetstream: Weak<JetStream>) {
     let mut ticks = interval(LOOK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -76,7 +74,8 @@ pub(super) async fn keep(jetstream: Weak<JetStream>) {
 }
 
 impl JetStream {
-    /// Has idle streams run their upkeep when that frees space for others.
+    /// Schedules upkeep for the streams that the store names, since even an idle stream's upkeep can free space for
+    /// others.
     fn pass_on_calls(&self) {
         let calls = self.store.calls();
         if matches!(&calls, Calls::Of(groups) if groups.is_empty()) {

@@ -1,5 +1,12 @@
-//! The log of the meta group: which streams exist. Changes are durable before they are applied; at intervals the whole list is
-//! saved, which frees old journal files. Decides nothing about streams. In a cluster the list is that of the [`MetaGroup`].
+//! Stream metadata. This file holds the catalog; the submodules hold the server's side of the cluster's [`MetaGroup`].
+//!
+//! The catalog is local to one server. It lists the standalone streams and templates, and maps the raft group of each
+//! local replica to its id in the store. A change is logged durably before it is applied. Checkpoints of the whole
+//! catalog let the store free old journal files. After a crash, the catalog is the last checkpoint plus the log entries
+//! after it; replaying an entry that the checkpoint already includes changes nothing.
+//!
+//! The meta group is replicated. It holds the assignments: which streams the cluster has, their configs, and their
+//! peers.
 
 mod advisories;
 mod comparing;
@@ -44,12 +51,12 @@ pub(super) use quorum::Stranded;
 pub(crate) use requests::{Changed, ConsumerRequest, Uses};
 pub(super) use serving::report;
 
-/// Changes after which the whole list is saved.
+/// Number of changes after which the catalog is checkpointed.
 const CHANGES_MAX: u64 = 1_000;
-/// Age of the oldest unsaved change at which the list is saved.
+/// Age of the oldest unsaved change at which the catalog is checkpointed.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Takes part in the list of streams of a cluster, for as long as JetStream runs.
+/// Starts the meta group's local member, its request handlers, and the control plane's background tasks.
 async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
     jetstream.remove_orphaned_logs().await;
     let (group, events) = match MetaGroup::start(&jetstream, peers).await {
@@ -78,10 +85,10 @@ async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
 }
 
 impl JetStream {
-    /// Has this server hold the streams that its cluster's list places on it.
+    /// Starts clustered mode, in which this server runs the replicas that the meta group assigns to it.
     ///
     /// # Errors
-    /// A text for the log.
+    /// A message for the log.
     pub(super) fn join(self: &Arc<Self>) -> Result<(), String> {
         let cluster = self.host.cluster();
         if cluster.is_none_or(|cluster| cluster.options.routes.is_empty()) && !self.host.extends_hub() {
@@ -98,7 +105,7 @@ impl JetStream {
     }
 }
 
-/// The list of streams and consumers, and its log.
+/// The catalog and its log.
 #[derive(Debug)]
 pub(super) struct MetaLog {
     log: Solo,
@@ -108,18 +115,18 @@ pub(super) struct MetaLog {
 #[derive(Debug)]
 struct List {
     meta: Meta,
-    /// Changes that are on their way.
+    /// Changes that were proposed but are not durable yet.
     flying: BTreeSet<LogIndex>,
-    /// The last change that was applied or failed.
+    /// The highest index that was applied or has failed.
     last: LogIndex,
-    /// Changes since the list was saved, and the time of the first of them.
+    /// Number of changes since the last checkpoint. `unsaved_since` is the time of the first.
     changes: u64,
     since: Option<Instant>,
 }
 
 impl List {
-    /// Every change up to here is applied, or failed. Some behind it may be applied as well: applying them again changes
-    /// nothing.
+    /// The index up to which every change was applied or has failed. Some later changes may be applied too, which is
+    /// safe because replaying them changes nothing.
     fn settled(&self) -> LogIndex {
         let first = self.flying.first();
         first.map_or(self.last, |index| LogIndex(index.0 - 1))
@@ -139,10 +146,10 @@ impl List {
 }
 
 impl MetaLog {
-    /// Reads the list from disk.
+    /// Reads the catalog from its checkpoint and log.
     ///
     /// # Errors
-    /// As the disk says.
+    /// An I/O error of the store.
     pub(super) fn open(store: &Store) -> std::io::Result<Self> {
         let mut log = store.group(META_GROUP)?;
         let checkpoint = log.checkpoint();
@@ -170,22 +177,22 @@ impl MetaLog {
         })
     }
 
-    /// Number of the next stream's group.
+    /// The store id for the next stream.
     pub(super) fn next_group(&self) -> u32 {
         self.read(Meta::next_group).0
     }
 
-    /// Looks at what exists.
+    /// Calls `reader` with the catalog locked.
     pub(super) fn read<T>(&self, look: impl FnOnce(&Meta) -> T) -> T {
         look(&self.list.lock().meta)
     }
 
-    /// Applies a change that every restart makes again, so that it need not be logged.
+    /// Applies a change without logging it. Only for changes that every restart repeats.
     pub(super) fn forget(&self, change: Change) {
         self.list.lock().meta.apply(change);
     }
 
-    /// Logs a change while the server starts: waits for the disk.
+    /// Logs and applies a change, and blocks the thread until it is durable. For use at start-up.
     pub(super) fn change_at_start(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
         let change = change.into();
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
@@ -200,7 +207,7 @@ impl MetaLog {
         Ok(())
     }
 
-    /// Changes what exists, durably.
+    /// Logs a change, and applies it once it is durable.
     pub(super) async fn change(&self, change: LocalEntry) -> Result<(), String> {
         let (sender, receiver) = oneshot::channel();
         let body = EntryBody::Command(change.encode());
@@ -224,7 +231,7 @@ impl MetaLog {
         Ok(())
     }
 
-    /// Saves the list if it has changed since the last time.
+    /// Writes a checkpoint if the catalog has changed since the last one.
     pub(super) fn save(&self) {
         let mut list = self.list.lock();
         if list.changes > 0 {
@@ -232,7 +239,7 @@ impl MetaLog {
         }
     }
 
-    /// Saves the list if that is due.
+    /// Writes a checkpoint if the changes are many or old, or keep a journal file from being freed.
     pub(super) fn save_if_due(&self) {
         let mut list = self.list.lock();
         if list.is_due(self.log.is_pinning()) {
@@ -282,7 +289,7 @@ mod tests {
         }
         {
             let mut list = log.list.lock();
-            // The second change was reported before the first.
+            // Simulate that the second change completed before the first.
             list.flying.insert(LogIndex(1));
             assert_eq!(list.settled(), LogIndex(0));
             list.meta.apply(Change::Delete(GroupId(2)));

@@ -1,5 +1,6 @@
-//! Misplaced folders: a stream's folder under the number of another listed stream, after a backup was copied into a store
-//! that has streams. Opening one would mix both streams, so the server refuses to start. Changes no file.
+//! Detects misplaced folders: a stream's folder under the store id of a different stream, as after copying a backup
+//! into a store that is not empty. Opening such a folder would mix both streams, so the server refuses to start. No
+//! file is changed.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use natterjack_store::{OsDisk, read_plain_label, stream_folder};
 
 use super::{JetStream, strays};
 
-/// A listed stream's folder whose label names another stream.
+/// A cataloged stream's folder whose label names a different stream.
 #[derive(Debug)]
 pub(crate) struct Misplaced {
     folder: PathBuf,
@@ -35,14 +36,14 @@ impl fmt::Display for Misplaced {
     }
 }
 
-/// Listed streams that have their messages in files and are not replicas.
+/// The cataloged streams that use file storage and are not replicas.
 pub(crate) fn file_streams(meta: &Meta) -> impl Iterator<Item = &Assignment> {
     let is_replica = |stream: &Assignment| meta.replicas().any(|(_, local)| local == stream.group);
     meta.streams()
         .filter(move |stream| stream.config.storage == Storage::File && !is_replica(stream))
 }
 
-/// Finds misplaced folders in the store in `root`. A missing, damaged or encrypted label proves nothing.
+/// Finds the misplaced folders of the store in `root`. Skips folders whose label is missing, damaged or encrypted.
 pub(crate) fn find(root: &Path, meta: &Meta) -> Vec<Misplaced> {
     let check = |listed: &Assignment| {
         let folder = stream_folder(root, listed.group);
@@ -57,8 +58,8 @@ pub(crate) fn find(root: &Path, meta: &Meta) -> Vec<Misplaced> {
 }
 
 impl JetStream {
-    /// Fails if a folder is misplaced; the text is for the log. Setting the folder aside would be a guess, since it may
-    /// hold files of both streams.
+    /// Fails with a message for the log if a folder is misplaced. The folder is not quarantined automatically, since it
+    /// may hold files of both streams.
     pub(super) fn refuse_misplaced(&self) -> Result<(), String> {
         let found = self.meta.read(|meta| find(&self.folder, meta));
         if found.is_empty() {

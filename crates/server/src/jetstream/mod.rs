@@ -1,4 +1,14 @@
-//! JetStream of the server: the store, which streams there are, and the accounts that have them.
+//! JetStream in the server: owns the store, the catalog of local streams, and the per-account state.
+//!
+//! - Each stream is owned by one task (`stream_task`). Other tasks reach it through the inbox of its `Stream` handle,
+//!   and its output leaves through an `Outbox`.
+//! - Each account has one task that handles its `$JS.API` requests (`api`).
+//! - The catalog (`meta`) durably lists the streams and replicas stored on this server. In a cluster, the `MetaGroup`
+//!   holds the stream assignments, and the reconciler of `natterjack-cluster` opens and closes local replicas to match
+//!   them.
+//!
+//! The stream and consumer logic itself is in `natterjack-jetstream`. The rest of the server is reached through
+//! [`Host`].
 
 pub(crate) mod account;
 mod api;
@@ -71,30 +81,28 @@ use crate::router::deferred::Deferrals;
 use crate::router::sub::Sub;
 use crate::spawn::vital;
 
-/// JetStream of a server.
+/// The JetStream instance of a server.
 #[derive(Debug)]
 pub(crate) struct JetStream {
-    /// The server it runs in.
     pub(crate) host: Arc<dyn Host>,
-    /// Where everything is.
+    /// Root directory of the store.
     pub(crate) folder: PathBuf,
     store: Store,
-    /// Bytes of all streams in files and in memory.
+    /// Bytes used by all streams: file storage, then memory storage.
     usage: [Arc<Usage>; 2],
     batch_limits: Mutex<BatchLimits>,
     meta: Arc<MetaLog>,
-    /// The list of streams of the cluster, where there is one and it has been read.
+    /// The cluster's meta group. Set once its state has been read; never on a standalone server.
     group: OnceLock<Arc<MetaGroup>>,
-    /// Streams that the cluster is still to get from this server.
+    /// Streams from before this server joined its cluster that the meta group has not imported yet.
     own: Mutex<Vec<Assignment>>,
     next: AtomicU32,
     accounts: Mutex<BTreeMap<Arc<str>, Arc<JsAccount>>>,
-    /// Tasks that answer the API, and their subscriptions.
     serving: Mutex<Serving>,
     lock: Mutex<Option<File>>,
 }
 
-/// Tasks and subscriptions that end with JetStream.
+/// Background tasks and API subscriptions, which end when JetStream shuts down.
 #[derive(Debug, Default)]
 struct Serving {
     tasks: Vec<JoinHandle<()>>,
@@ -112,10 +120,10 @@ fn options(storage: ApiStorage) -> StreamOptions {
 }
 
 impl JetStream {
-    /// Opens the store in its folder.
+    /// Locks the storage directory, and opens the store and the catalog.
     ///
     /// # Errors
-    /// When the folder cannot be used; the text is for the log.
+    /// A message for the log, if the directory cannot be used.
     pub(crate) fn open(host: Arc<dyn Host>) -> Result<Arc<Self>, String> {
         let folder = folder(&host.live().options);
         let lock = lock(&folder)?;
@@ -135,7 +143,7 @@ impl JetStream {
         let store = Store::open(Arc::new(OsDisk), &folder, &settings).map_err(|e| e.to_string())?;
         let meta = MetaLog::open(&store).map_err(|e| e.to_string())?;
         let (memory_max, store_max) = resources(&host.live().options, &folder);
-        // The journal may hold entries of an unlisted stream, when a stop cut its restore short.
+        // The journal may hold entries of a stream that is not in the catalog, if a stop interrupted its restore.
         let next = AtomicU32::new(meta.next_group().max(store.next_group().0));
         Ok(Arc::new(Self {
             folder,
@@ -154,10 +162,10 @@ impl JetStream {
         }))
     }
 
-    /// Brings accounts and their streams up.
+    /// Adds the accounts, recovers the streams or joins the cluster, and starts the API.
     ///
     /// # Errors
-    /// When the store cannot be read, or a stream's folder is another stream's; the text is for the log.
+    /// A message for the log, if the store cannot be read or a stream's folder belongs to another stream.
     pub(crate) fn start(self: &Arc<Self>) -> Result<(), String> {
         self.refuse_misplaced()?;
         rounds::borrow(&self.store);
@@ -189,23 +197,23 @@ impl JetStream {
         Ok(())
     }
 
-    /// Whether the servers of a cluster have streams together.
+    /// Whether JetStream runs in clustered mode.
     pub(crate) fn is_clustered(&self) -> bool {
         let cluster = self.host.cluster();
         cluster.is_some_and(|cluster| cluster.options.port != 0) || self.host.extends_hub()
     }
 
-    /// The list of streams of the cluster, once it is read.
+    /// The meta group, once its state has been read.
     pub(crate) fn group(&self) -> Option<&Arc<MetaGroup>> {
         self.group.get()
     }
 
-    /// Ends `task` with JetStream.
+    /// Registers `task` to be aborted when JetStream shuts down.
     fn keep_task(&self, task: JoinHandle<()>) {
         self.serving.lock().tasks.push(task);
     }
 
-    /// Has checks of other streams see one of the cluster's as it is from here on.
+    /// Records the assigned config, so that new streams are validated against it.
     fn note(&self, assigned: &Assigned) {
         if let Some(account) = self.account(&assigned.account) {
             let config = Arc::new(assigned.config.clone());
@@ -213,7 +221,7 @@ impl JetStream {
         }
     }
 
-    /// A stream of the cluster has gone.
+    /// Removes the config of a deleted stream from that validation.
     fn strike(&self, assigned: &Assigned) {
         if let Some(account) = self.account(&assigned.account) {
             account.assigned.write().remove(&assigned.config.name);
@@ -240,7 +248,7 @@ impl JetStream {
         self.serve(heard, sub, task);
     }
 
-    /// Subscribes in `account`, and keeps the task that answers until JetStream ends.
+    /// Subscribes `sub` in `account`, and tracks it and its handler `task` until JetStream shuts down.
     fn serve(&self, account: Arc<Account>, sub: Arc<Sub>, task: JoinHandle<()>) {
         account.subscribe(&sub);
         let mut serving = self.serving.lock();
@@ -251,7 +259,7 @@ impl JetStream {
     fn restore(self: &Arc<Self>) -> Result<(), String> {
         let known = self.meta.read(|meta| meta.streams().cloned().collect::<Vec<_>>());
         let mut kept = vec![META_GROUP];
-        // Opened once the cluster says that this server still has them.
+        // Replicas are retained, but opened only once the meta group confirms that they are still assigned here.
         kept.extend(
             self.meta
                 .read(|meta| meta.replicas().map(|(_, local)| local).collect::<Vec<_>>()),
@@ -264,7 +272,7 @@ impl JetStream {
         }
         let folders = self.store.streams().map_err(|e| e.to_string())?;
         for assignment in known {
-            // Streams in memory end with the server.
+            // Memory streams do not survive a restart.
             if assignment.config.storage == ApiStorage::Memory {
                 self.meta.forget(Change::Delete(assignment.group));
                 continue;
@@ -280,7 +288,8 @@ impl JetStream {
             };
             let (account_name, name) = (&assignment.account, &assignment.config.name);
             if folders.binary_search(&assignment.group).is_err() {
-                // Right behind its creation a power cut may leave it so, and then the journal has everything.
+                // A power failure right after the stream's creation can cause this, and then the journal has every
+                // message.
                 tracing::warn!(
                     "Stream '{account_name} > {name}' has no folder {:08x}: only its messages in the journal are left",
                     assignment.group.0
@@ -292,7 +301,7 @@ impl JetStream {
         self.store.retain(&kept).map_err(|e| e.to_string())
     }
 
-    /// Opens a stored stream, and gives it to its account.
+    /// Opens a stored stream, starts its task and adds it to its account.
     fn restore_stream(self: &Arc<Self>, account: &JsAccount, assignment: &Assignment) -> Result<(), String> {
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         tracing::info!("  Starting restore for stream '{account_name} > {name}'");
@@ -306,7 +315,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Makes a new stream; `label` identifies it in its folder.
+    /// Creates a stream in the store. `label` identifies the stream in its folder.
     fn make(
         self: &Arc<Self>,
         account: &JsAccount,
@@ -330,7 +339,7 @@ impl JetStream {
         Ok(self.own(account, assignment, group, log))
     }
 
-    /// A stream that existed.
+    /// Opens a stream that exists in the store.
     fn reopen(
         self: &Arc<Self>,
         account: &JsAccount,
@@ -342,7 +351,7 @@ impl JetStream {
         Ok(self.resume(account, assignment, log, store))
     }
 
-    /// A stream that was opened, as it was.
+    /// Rebuilds a stream's state from its last checkpoint and the log entries after it.
     fn resume(
         self: &Arc<Self>,
         account: &JsAccount,
@@ -361,7 +370,7 @@ impl JetStream {
         }
         group.restored(now);
         if group.label().is_empty() {
-            // Earlier versions wrote none.
+            // Earlier versions wrote no label.
             group.store().set_label(strays::label(assignment));
             strays::relabel(&mut group);
         }
@@ -388,82 +397,78 @@ impl JetStream {
         (stream, task)
     }
 
-    /// Gives a group its limits.
+    /// Applies the batch limits and the storage limits to a stream.
     fn outfit(&self, account: &JsAccount, group: &mut StreamGroup) {
         group.set_batch_limits(self.batch_limits.lock().clone());
         group.set_charge(account.charge(group.stream().config()));
     }
 
-    /// Disk for streams, bytes.
+    /// Limit of file storage for streams, bytes.
     pub(crate) fn store_max(&self) -> u64 {
         self.usage[0].max()
     }
 
-    /// Memory for streams, bytes.
+    /// Limit of memory storage for streams, bytes.
     pub(crate) fn memory_max(&self) -> u64 {
         self.usage[1].max()
     }
 
-    /// An id for a new stream.
+    /// Allocates the store id of a new stream or log.
     fn next_group(&self) -> GroupId {
         GroupId(self.next.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Changes what exists, durably.
+    /// Durably applies a change to the catalog.
     async fn change(&self, change: impl Into<LocalEntry>) -> Result<(), String> {
         self.meta.change(change.into()).await
     }
 
-    /// JetStream of an account.
     pub(crate) fn account(&self, name: &str) -> Option<Arc<JsAccount>> {
         self.accounts.lock().get(name).cloned()
     }
 
-    /// All accounts.
     pub(crate) fn accounts(&self) -> Vec<Arc<JsAccount>> {
         self.accounts.lock().values().cloned().collect()
     }
 
-    /// Waits until the figures of streams include every acknowledged message.
+    /// Waits until the published state of every stream includes all acknowledged messages.
     pub(crate) async fn shown(&self) {
         for account in self.accounts() {
             account.shown().await;
         }
     }
 
-    /// How the store is.
     pub(crate) fn health(&self) -> Health {
         self.store.health()
     }
 
-    /// Figures of the journal.
     pub(crate) fn journal_stats(&self) -> natterjack_store::JournalStats {
         self.store.journal_stats()
     }
 
-    /// Figures of the work behind appends.
+    /// Statistics of the store's background work.
     pub(crate) fn store_stats(&self) -> natterjack_store::StoreStats {
         self.store.stats()
     }
 
-    /// Use of the memory budget by streams on disk.
+    /// How much of the memory budget the file streams use.
     pub(crate) fn memory_use(&self) -> natterjack_store::MemoryUse {
         self.store.memory_use()
     }
 
-    /// Ends all streams and makes everything durable.
+    /// Stops all streams and raft members, makes everything durable, and closes the store.
     pub(crate) async fn stop(&self) {
         let streams: Vec<Arc<Stream>> = self.accounts().iter().flat_map(|a| a.held()).collect();
-        // All at once: none waits for the one before.
+        // Stop the streams concurrently.
         let stopping: Vec<oneshot::Receiver<()>> = streams
             .iter()
             .map(|stream| stream.begin(StreamTask::stop))
             .collect();
         for stopped in stopping {
-            // One that has ended has nothing to stop.
+            // An error only means that the stream's task has ended already.
             drop(stopped.await);
         }
-        // Requests that still arrive must not meet a closed store.
+        // Stop the members first, so that raft requests that still arrive do not reach a closed store.
         let members = streams.iter().flat_map(|stream| stream.all_members());
         let stopping: Vec<_> = members.map(|member| async move { member.stop().await }).collect();
         futures_util::future::join_all(stopping).await;

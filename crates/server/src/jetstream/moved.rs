@@ -1,5 +1,5 @@
-//! Streams on their way from nats-server's files, and into them, while nobody uses JetStream: all of them rest. The files are
-//! read and written elsewhere.
+//! JetStream's side of the `import` and `export` commands: fills and reads streams while all of them are suspended. The
+//! commands read and write nats-server's files.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,52 +19,46 @@ use super::restore::{settled, take_messages};
 use super::stream::Stream;
 use crate::clock;
 
-/// Messages that are handed over at a time.
+/// Messages that are passed to the stream's task at a time.
 const TAKE_MAX: usize = 256;
-/// Time between two checks whether a checkpoint is durable.
+/// Interval of the checks whether a checkpoint is durable.
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(10);
-/// Number of such checks: five minutes.
+/// Maximum number of those checks, which take five minutes in total.
 const CHECKPOINT_CHECKS: u32 = 30_000;
 
-/// Parts of a stream, in order.
+/// The items that a stream is imported from, in order.
 pub(crate) enum Part {
-    /// Messages.
     Messages(Vec<Entry>),
-    /// Everything else, behind them.
+    /// The remaining state, which follows the last message.
     End {
-        /// Last sequence that was given.
+        /// The stream's last sequence.
         last_seq: u64,
-        /// When the last message was stored, nanoseconds since 1970.
+        /// Timestamp of the last message, nanoseconds since 1970.
         last_ts_ns: i64,
-        /// The consumers.
         consumers: Vec<(ConsumerMeta, ConsumerState)>,
         /// Positions in the stream's sources.
         sources: SourcesState,
     },
 }
 
-/// A stream as it is in the store.
+/// A snapshot of a stored stream, for export.
 pub(crate) struct StoredStream {
-    /// Its configuration.
     pub(crate) meta: StreamMeta,
-    /// Its sequences and times.
     pub(crate) state: StreamState,
-    /// Its messages.
     pub(crate) snapshot: Snapshot,
-    /// Its consumers.
     pub(crate) consumers: Vec<(ConsumerMeta, ConsumerState)>,
-    /// Its positions in its sources, if it has any.
+    /// Positions in the stream's sources, if it has any.
     pub(crate) sources: Option<SourcesState>,
 }
 
-/// Whether limits may have removed messages while they came in.
+/// Whether the stream's limits may have removed messages during the import.
 fn has_limits(config: &StreamConfig) -> bool {
     let limits = [config.max_msgs, config.max_bytes, config.max_msgs_per_subject];
     limits.iter().any(|limit| *limit > 0) || config.max_age.as_u64() > 0 || config.allow_msg_ttl
 }
 
-/// Takes the positions of a stream in its sources, and waits for a checkpoint. That makes them durable, and tells a cluster how long
-/// this copy is.
+/// Imports a stream's positions in its sources, and waits for a checkpoint. The checkpoint makes them durable, and lets
+/// a cluster read this copy's last sequence.
 async fn take_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(), ApiError> {
     let taken = stream.ask(move |task| task.group.take_sources_state(sources));
     taken.await.ok_or(errors::STREAM_NOT_FOUND)?;
@@ -73,7 +67,7 @@ async fn take_sources(stream: &Arc<Stream>, sources: SourcesState) -> Result<(),
     let wanted = wanted.ok_or(errors::STREAM_NOT_FOUND)?;
     for _ in 0..CHECKPOINT_CHECKS {
         let is_saved = stream.ask(move |task| {
-            // Collects a finished checkpoint.
+            // Collect a finished checkpoint.
             let _busy = task.group.store().upkeep(clock::now().wall_ns);
             let is_saved = task.group.store().checkpointed() >= wanted;
             if !is_saved && task.group.is_settled() {
@@ -127,10 +121,11 @@ async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<()
 }
 
 impl JsAccount {
-    /// Checks that a stream of this configuration can come in.
+    /// Validates the config of a stream to import.
     pub(crate) fn check_moved(&self, config: &StreamConfig) -> Result<StreamConfig, ApiError> {
         let configs = self.configs();
-        // JetStream is off for the account, which would hide its streams and allow none.
+        // JetStream is disabled for the account, so its own context would hide the existing streams and allow no new
+        // ones.
         let context = Context {
             environment: &Environment::new(&self.account.name),
             streams: &*configs.directory,
@@ -139,7 +134,7 @@ impl JsAccount {
         check_restore(&config.name, config, &context, |_| Ok(()))
     }
 
-    /// Makes a stream from the archive in `parts`. Gives its state.
+    /// Creates a stream from `items`, and returns its state.
     pub(crate) async fn take_over(
         &self,
         meta: StreamMeta,
@@ -152,7 +147,7 @@ impl JsAccount {
         state.ok_or(errors::STREAM_NOT_FOUND)
     }
 
-    /// All streams that are on disk, by name.
+    /// Takes a snapshot of each of the account's streams, sorted by name.
     pub(crate) async fn kept(&self) -> Vec<StoredStream> {
         let mut all = Vec::new();
         for stream in self.held() {

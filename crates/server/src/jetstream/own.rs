@@ -1,4 +1,5 @@
-//! Streams from before this server joined its cluster. They wait here until the cluster lists them.
+//! Standalone streams from before this server joined a cluster. They are pending imports until the meta group has
+//! assigned them.
 
 use natterjack_jetstream::meta::{Assignment, CLUSTER_GROUP, Change, LocalEntry, META_GROUP};
 use natterjack_jsapi::stream::Storage;
@@ -9,14 +10,14 @@ use super::{JetStream, strays};
 use crate::spawn::aside;
 
 impl JetStream {
-    /// Finds streams that only this server has. The store sets unidentified ones aside.
+    /// Collects the stored standalone streams as pending imports. Quarantines the folders that cannot be identified.
     ///
     /// # Errors
-    /// A text for the log, when the store cannot be read.
+    /// A message for the log, if the store cannot be read.
     pub(super) fn find_own(&self) -> Result<(), String> {
         let listed: Vec<Assignment> = self.meta.read(|meta| meta.streams().cloned().collect());
         let mut known = vec![META_GROUP];
-        // A stream that is also a replica was just being handed to the cluster when the server stopped.
+        // A stream that is cataloged as both standalone and a replica was being imported when the server stopped.
         let is_listed = |local: &GroupId| listed.iter().any(|own| own.group == *local);
         let replicas: Vec<GroupId> = self
             .meta
@@ -25,7 +26,7 @@ impl JetStream {
         let mut own = Vec::new();
         for stray in self.store.strays(&known).map_err(|e| e.to_string())? {
             if let Some(group) = self.lost_replica(&stray) {
-                // The local list has lost this replica, which continues from the other servers' data.
+                // The catalog has lost this replica. List it again, and it catches up from its peers.
                 self.meta.change_at_start(LocalEntry::Host(group, stray.id))?;
                 continue;
             }
@@ -42,7 +43,7 @@ impl JetStream {
             .iter()
             .filter(|listed| listed.config.storage == Storage::Memory)
         {
-            // Streams in memory end with the server.
+            // Memory streams do not survive a restart.
             self.meta.forget(Change::Delete(gone.group));
         }
         for found in own.iter().filter(|own| !is_listed(&own.group)) {
@@ -55,22 +56,22 @@ impl JetStream {
             kept.extend(meta.replicas().map(|(_, local)| local));
         });
         *self.own.lock() = own;
-        // The journal still has entries of removed replicas, which would keep its files for ever.
+        // The journal may still have entries of removed replicas, which would pin its files forever.
         self.store.retain(&kept).map_err(|e| e.to_string())
     }
 
-    /// Group of a stored replica that is missing in the local list.
+    /// Returns the raft group id of a stray folder, if it is a replica that the catalog lacks.
     fn lost_replica(&self, stray: &Stray) -> Option<u64> {
         let (group, _) = strays::read_label(&stray.label)?;
         group.filter(|group| self.meta.read(|meta| meta.replica(*group)).is_none())
     }
 
-    /// Streams the cluster does not list yet.
+    /// The standalone streams that the meta group has not imported yet.
     pub(super) fn own_streams(&self) -> Vec<Assignment> {
         self.own.lock().clone()
     }
 
-    /// Local id of the stream from before the cluster that the cluster's `other` is.
+    /// The store id of the pending import that is the same stream as `other`.
     pub(super) fn own_group(&self, other: &Assignment) -> Option<GroupId> {
         let own = self.own.lock();
         own.iter()
@@ -78,14 +79,14 @@ impl JetStream {
             .map(|own| own.group)
     }
 
-    /// Last sequence of the stream of this name that the cluster is still to get from this server.
+    /// The last checkpointed sequence of the pending import with this account and name.
     pub(super) fn own_last_seq(&self, account: &str, name: &str) -> Option<u64> {
         let is_it = |own: &&Assignment| own.account == account && own.config.name == name;
         let id = self.own.lock().iter().find(is_it)?.group;
         Some(aside(true, || self.store.checkpointed_seq(id)).unwrap_or(0))
     }
 
-    /// Notes that the cluster durably lists the stream.
+    /// Removes a pending import from the catalog, once the meta group has durably assigned the stream.
     pub(super) async fn has_brought(&self, own: &Assignment) -> Result<(), String> {
         self.change(Change::Delete(own.group)).await?;
         self.own.lock().retain(|other| other.group != own.group);
@@ -93,7 +94,7 @@ impl JetStream {
     }
 }
 
-/// Whether other servers had replicas of a stream at its last checkpoint.
+/// Whether a stray folder is a replica, according to its label or to the members in its last checkpoint.
 fn is_of_several(stray: &Stray) -> bool {
     let is_replica = strays::read_label(&stray.label).is_some_and(|(group, _)| group.is_some());
     let mark = stray.checkpoint.as_ref().map(|(_, state)| Mark::decode(state));

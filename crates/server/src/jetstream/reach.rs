@@ -1,4 +1,4 @@
-//! Starts members of a stream's raft group and connects them: through the cluster's servers, or in memory for tests.
+//! The network of a stream's or consumer's raft group. Production uses [`Peers`]; tests connect members in memory.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,38 +15,36 @@ use super::stream::Stream;
 use super::stream_task::StreamTask;
 use crate::peers::{Peers, Topic};
 
-/// Connects the members of a stream's group.
+/// What a stream's task needs from its raft group's network, in addition to [`Network`].
 pub(super) trait GroupNetwork: Network {
-    /// Number of this server.
     fn me(&self) -> ServerId;
 
-    /// Number of the group in its cluster.
+    /// The group's id in the cluster.
     fn group(&self) -> Option<u64> {
         None
     }
 
-    /// Whether this server's disk takes entries.
+    /// Whether this server's disk accepts writes.
     fn can_write(&self) -> bool {
         true
     }
 
-    /// Sends a report on consumers that this server serves to the stream's leader.
+    /// Sends the stream's leader a report on the consumers that this server serves.
     fn report(&self, _member: &Member, _report: Vec<u8>) {}
 
-    /// Whether too many disks are full for the group to take messages.
+    /// Whether so many peers have a full disk that the group cannot commit messages.
     fn lacks_space(&self, _member: &Member) -> bool {
         false
     }
 }
 
-/// A raft group of servers in the cluster.
+/// The network of one raft group, over [`Peers`].
 pub(super) struct AmongPeers {
     pub(super) peers: Arc<Peers>,
-    /// The group's number.
     pub(super) group: u64,
-    /// Servers with a replica when this one was added.
+    /// The stream's peers when this replica was added.
     pub(super) servers: BTreeSet<ServerId>,
-    /// Time for which a new member leaves elections to the others.
+    /// How long a new member waits before it may start an election.
     pub(super) election_delay: Duration,
 }
 
@@ -103,7 +101,7 @@ impl GroupNetwork for AmongPeers {
     }
 }
 
-/// Passes the events of a member to the task of `stream`.
+/// Returns a sink that passes a member's events to `on_event` in the task of `stream`.
 pub(super) fn sink(
     stream: &Arc<Stream>,
     take: impl Fn(&mut StreamTask, MemberEvent) + Copy + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! Replicated streams: how this server opens a replica, and its role in the group.
+//! Replicated streams: opens and starts a local replica, and reports its raft role and health.
 
 mod disposal;
 
@@ -21,17 +21,15 @@ use super::{JetStream, limits, strays};
 use crate::clock;
 use crate::spawn::{aside, vital};
 
-/// Role of this server for a stream.
+/// This server's role for a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     /// The stream is not replicated.
     Alone,
-    /// It leads the stream and serves its clients.
+    /// This server leads the stream and serves its clients.
     Leading {
-        /// Term of its leadership.
         term: u64,
     },
-    /// It follows the leader.
     Following {
         /// The leader, if one is known.
         leader: Option<ServerId>,
@@ -39,7 +37,7 @@ pub(crate) enum Role {
 }
 
 impl Stream {
-    /// This server's role for the stream. It leads once it has applied everything committed before.
+    /// This server's role. An elected server counts as the leader once it has applied all earlier committed entries.
     pub(crate) fn role(&self) -> Role {
         match self.leads.load(Ordering::Acquire) {
             _ if !self.is_replica => Role::Alone,
@@ -50,28 +48,29 @@ impl Stream {
         }
     }
 
-    /// Whether this server leads the stream and answers its clients.
+    /// Whether this server serves the stream's clients, as its raft leader or as a standalone server.
     pub(crate) fn serves(&self) -> bool {
         !self.is_replica || self.leads.load(Ordering::Acquire) != 0
     }
 
-    /// Status of the raft group; empty without one.
+    /// Status of the local raft member; the default status without one.
     pub(crate) fn replicas(&self) -> Status {
         self.member().map(|member| member.status()).unwrap_or_default()
     }
 
-    /// State that this replica must copy, because log entries for it are gone.
+    /// The snapshot that this replica needs or is installing, because the log entries that it lacks were purged.
     pub(crate) fn lack(&self) -> Option<Lack> {
         let taking = *self.lacks.lock();
         taking.or_else(|| self.member()?.lacks())
     }
 
-    /// Names this replica or one of its consumers for `/healthz`, if it has not caught up with its leader since its start.
+    /// The reason for `/healthz`, if this replica or one of its consumer groups has not caught up with its leader since
+    /// it started.
     pub(crate) fn catching_up(&self) -> Option<String> {
         if self.member().is_some_and(|member| !member.has_caught_up()) {
             return Some("stream catching up".to_owned());
         }
-        // The member of a new consumer has missed nothing, and must not fail a probe while it elects its first leader.
+        // The member of a new consumer has missed nothing, and must not fail a health check during its first election.
         let is_behind =
             |member: &Arc<Member>| (member.has_restarted() || member.doubts()) && !member.has_caught_up();
         let groups = self.groups.lock();
@@ -81,30 +80,30 @@ impl Stream {
         Some(format!("consumer '{}' catching up", group.consumer))
     }
 
-    /// Whether this replica may not vote, since its disk may have lost data.
+    /// Whether this replica may not vote, because its disk may have lost data.
     pub(super) fn doubts(&self) -> bool {
         self.member().is_some_and(|member| member.doubts())
     }
 
-    /// This server's member of the raft group. It is replaced when its log fails.
+    /// The local member of the stream's raft group. It is replaced if its log fails.
     pub(crate) fn member(&self) -> Option<Arc<Member>> {
         self.member.lock().clone()
     }
 
-    /// The same, and its members of the groups of the stream's consumers.
+    /// The local members of the stream's group and of its consumers' groups.
     pub(super) fn all_members(&self) -> Vec<Arc<Member>> {
         let groups = self.groups.lock();
         let of_consumers = groups.iter().filter_map(|group| group.member.clone());
         of_consumers.chain(self.member()).collect()
     }
 
-    /// Status of this server's member of a consumer's `own` group; that of the stream's group without one.
+    /// Status of the local member of a consumer's `own_group`, or else of the stream's member.
     pub(super) fn status_of(&self, own: Option<&ShownGroup>) -> Status {
         let member = own.and_then(|own| own.member.as_ref());
         member.map_or_else(|| self.replicas(), |member| member.status())
     }
 
-    /// The own group of the consumer `name`, if it has one.
+    /// The raft group of the consumer `name`, if it has its own.
     pub(crate) fn consumer_group(&self, name: &str) -> Option<ShownGroup> {
         self.groups
             .lock()
@@ -129,7 +128,7 @@ fn report_damage(assignment: &Assignment, why: &str, is_alone: bool) {
 }
 
 impl JsAccount {
-    /// Starts a replica on this server, from stored data or empty. Returns its stream once the account has it.
+    /// Starts a local replica, from stored data or empty, and adds its stream to the account.
     pub(super) async fn host(self: &Arc<Self>, opening: &Opening) -> Result<Arc<Stream>, String> {
         let peers = self.jetstream.host.peers().ok_or("this server has no cluster")?;
         let network = AmongPeers {
@@ -200,7 +199,7 @@ impl JsAccount {
         if let Some(members) = forms
             && let Err(error) = member.form(&members).await
         {
-            // The replica is open all the same, and the reconciler starts a stream without data again.
+            // The replica stays open, and the reconciler recreates a stream that has no data.
             tracing::warn!("The group of stream {:?} was not formed: {error}", stream.name);
         }
         Ok(stream)
@@ -208,7 +207,7 @@ impl JsAccount {
 }
 
 impl JetStream {
-    /// Opens or creates the files of a replica, and puts its local id into `assignment`.
+    /// Opens or creates the files of a replica, and sets `assignment.group` to its store id.
     async fn open_replica(
         &self,
         opening: &Opening,
@@ -243,7 +242,7 @@ impl JetStream {
         Ok((source, log, messages))
     }
 
-    /// Groups of streams with a replica stored on this server.
+    /// Raft group ids of the stream replicas in the catalog.
     pub(super) fn stored_replicas(&self) -> Vec<u64> {
         self.meta.read(|local| {
             local

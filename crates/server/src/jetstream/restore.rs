@@ -1,5 +1,5 @@
-//! Restores streams from archives: receives the chunks into a file, and reads that once it is complete. Does not
-//! interpret the archive.
+//! Restores a stream from an archive: receives the client's chunks into a staging file, and unpacks that file into the
+//! stream once it is complete. `natterjack-jetstream` defines the archive format.
 
 use std::fs::File;
 use std::io::{BufReader, Write as _};
@@ -22,18 +22,18 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
-/// Longest wait for the next chunk.
+/// Timeout for the next chunk.
 const CHUNK_WITHIN: Duration = Duration::from_secs(5);
-/// Most bytes of chunks that wait to be written.
+/// Bytes of unwritten chunks above which the sender is throttled.
 const CHUNKS_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Prefix of the files that receive archives.
+/// Name prefix of staging files.
 const STAGED: &str = "restore-";
-/// Messages restored at a time.
+/// Maximum number of archive entries that are read at a time.
 const TAKE_MAX: usize = 256;
-/// Their size, unless a single message is larger, bytes.
+/// Size at which such a batch ends.
 const TAKE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Received chunks.
+/// Received chunks: reply subject and data.
 #[derive(Debug, Default)]
 pub(super) struct Chunks(Vec<(Vec<u8>, Vec<u8>)>);
 
@@ -62,14 +62,14 @@ impl Service for Intake {
 
 /// Receives the chunks of a restore.
 pub(super) struct Incoming {
-    /// Subject for the chunks.
+    /// The subject that the client sends chunks to.
     pub(super) subject: String,
     mailbox: Arc<Mailbox<Chunks>>,
     sub: Arc<Sub>,
     path: PathBuf,
 }
 
-/// Subscribes to the chunks of stream `name`.
+/// Subscribes to the chunks for a restore of stream `name`.
 pub(super) fn listen(account: &JsAccount, name: &str) -> Incoming {
     let id = natterjack_subject::names::nuid(&mut rand::random);
     let subject = format!("$JS.SNAPSHOT.RESTORE.{name}.{id}");
@@ -84,18 +84,17 @@ pub(super) fn listen(account: &JsAccount, name: &str) -> Incoming {
     }
 }
 
-/// All chunks of a restore.
+/// A completely received archive.
 pub(super) struct Taken {
-    /// The file they are in.
+    /// The staging file.
     pub(super) path: PathBuf,
-    /// Their bytes.
     pub(super) bytes: u64,
-    /// Subject that gets the result.
+    /// Reply subject of the final chunk, which gets the result.
     pub(super) reply: Vec<u8>,
 }
 
 impl Incoming {
-    /// Receives chunks until the empty one.
+    /// Writes chunks to the staging file until the empty final chunk. Returns `None` on a timeout or an I/O error.
     pub(super) async fn take(&self, account: &JsAccount) -> Option<Taken> {
         let mut bytes = 0;
         let mut wire = account.wire();
@@ -121,7 +120,7 @@ impl Incoming {
         }
     }
 
-    /// Stops listening and removes the file.
+    /// Unsubscribes and removes the staging file.
     pub(super) fn end(&self, account: &JsAccount) {
         account.account.unsubscribe_all(&[Arc::clone(&self.sub)]);
         self.mailbox.close();
@@ -129,17 +128,17 @@ impl Incoming {
     }
 }
 
-/// Removes files of interrupted restores from the store's folder.
+/// Removes the staging files of interrupted restores from the store's folder.
 pub(super) fn remove_strays(folder: &Path) {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let is_stray = |name: &std::ffi::OsStr| name.to_str().is_some_and(|name| name.starts_with(STAGED));
     for entry in entries.filter(|entry| is_stray(&entry.file_name())) {
-        // If this fails, the file only takes space.
+        // If this fails, the file only wastes space.
         let _left = std::fs::remove_file(entry.path()).or_else(|_| std::fs::remove_dir_all(entry.path()));
     }
 }
 
-/// Reads the next entries of an archive.
+/// Reads the next batch of archive entries.
 fn some_entries(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, ApiError> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < TAKE_MAX
@@ -152,12 +151,12 @@ fn some_entries(unpacker: &mut Unpacker<BufReader<File>>) -> Result<Vec<Entry>, 
     Ok(entries)
 }
 
-/// Receives the content of an archive.
+/// The stream that an archive is restored into, on this server or on another.
 pub(super) trait Filled: Sync {
     /// Stores messages, in order.
     fn take(&self, messages: Vec<Entry>) -> impl Future<Output = Result<(), ApiError>> + Send;
 
-    /// Ends the restore: the last sequence was `last`. Stores the consumers, and waits until everything is durable.
+    /// Sets the stream's last sequence, stores the consumers, and waits until everything is durable.
     fn end(
         &self,
         last: u64,
@@ -165,7 +164,7 @@ pub(super) trait Filled: Sync {
     ) -> impl Future<Output = Result<(), ApiError>> + Send;
 }
 
-/// Fills a new stream from the archive in `path`.
+/// Restores the archive in `path` into a new stream.
 pub(super) async fn fill(stream: &impl Filled, path: PathBuf) -> Result<(), ApiError> {
     let opened = tokio::task::spawn_blocking(move || {
         backup::convert(&path).map_err(errors::stream_restore)?;
@@ -217,7 +216,7 @@ impl Filled for Arc<Stream> {
     }
 }
 
-/// Waits until all messages are durable: nothing is in flight then.
+/// Waits until the stream has no entries in flight, so that all its messages are durable.
 pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
     loop {
         match stream.ask(|task| task.group.is_settled()).await {
@@ -232,7 +231,7 @@ pub(super) async fn settled(stream: &Stream) -> Result<(), ApiError> {
 
 pub(super) async fn take_messages(stream: &Arc<Stream>, mut messages: Vec<Entry>) -> Result<(), ApiError> {
     while !messages.is_empty() {
-        // Each gap closes the batch, so a full batch alone is no sign of a backlog.
+        // Each sequence gap closes the current batch, so a full batch alone does not indicate a backlog.
         stream.backlog.wait().await;
         let rest = ask(stream, move |task| {
             let mut taken = 0;

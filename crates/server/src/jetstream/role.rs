@@ -1,5 +1,5 @@
-//! Suspends streams of an account whose JetStream a reload disables: they keep their data and do nothing until it is
-//! enabled again.
+//! Suspends the streams of an account while JetStream is disabled for it. They keep their data, but have no
+//! subscriptions, timers or sourcing until it is enabled again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,22 +15,22 @@ use super::stream_task::StreamTask;
 use super::upstream;
 use crate::clock;
 
-/// Interval at which tasks that copy for a suspended stream check it, nanoseconds.
+/// Interval at which the mirror and source tasks of a suspended stream check whether it has resumed.
 const LOOK_NS: u64 = 1_000_000_000;
 
 impl JsAccount {
-    /// Adds a stream and starts it, or suspends it if JetStream is disabled.
+    /// Adds a stream to the account and starts it, or suspends it if JetStream is disabled.
     pub(super) fn add(&self, stream: Arc<Stream>) {
         let mut streams = self.streams.write();
         streams.insert(stream.name.clone(), Arc::clone(&stream));
         if !stream.is_replica {
-            // In a cluster the meta group has the configurations.
+            // The configs of replicas are recorded from the meta group's assignments.
             self.enlist(&stream);
         }
         self.set_running(&stream, self.is_enabled());
     }
 
-    /// Enables or disables JetStream for the account. As on nats-server, streams in memory are lost.
+    /// Enables or disables JetStream for the account. As in nats-server, disabling it deletes the memory streams.
     pub(super) fn switch(self: &Arc<Self>, on: bool) {
         let streams = self.streams.write();
         if self.enabled.swap(on, Ordering::AcqRel) == on {
@@ -53,7 +53,7 @@ impl JsAccount {
         }
     }
 
-    /// Has a stream subscribe and copy from its origins, or suspends it.
+    /// Starts a stream's subscriptions and sourcing, or suspends the stream.
     fn set_running(&self, stream: &Arc<Stream>, going: bool) {
         stream.call(move |task| task.set_running(going));
         if going {
@@ -68,16 +68,16 @@ impl JsAccount {
 impl StreamTask {
     pub(super) fn set_running(&mut self, going: bool) {
         self.is_off = !going;
-        // Its role may have changed meanwhile.
+        // The stream's raft role may have changed meanwhile.
         self.listen();
     }
 
-    /// When the stream's next timer is due.
+    /// When the stream's next timer is due; `None` while it is suspended.
     pub(super) fn deadline_ns(&mut self, now: Now) -> Option<u64> {
         self.group.next_deadline_ns(now).filter(|_| !self.is_off)
     }
 
-    /// Next request to the origin `key`.
+    /// The next step for the task that copies from the origin `key`.
     pub(super) fn ask_upstream(&self, key: &str) -> Next {
         if self.follows {
             return Next::Gone;

@@ -1,5 +1,5 @@
-//! Writes small rounds of the journal on a worker of the runtime that has little else to do, which saves two wake-ups of
-//! threads for each sync.
+//! Inline commit: writes small journal batches on a mostly idle Tokio worker instead of the journal's thread, which
+//! saves two thread wake-ups per sync.
 
 use std::cell::Cell;
 
@@ -10,21 +10,21 @@ use tokio::sync::mpsc::{Sender, channel};
 use crate::clock;
 use crate::spawn::vital;
 
-/// Time without a pause after which a worker counts as busy, nanoseconds. Tasks that have yielded stay with their worker,
-/// and would wait for the disk.
+/// Time since a worker was last idle after which it counts as busy. Tasks that have yielded stay on their worker, and
+/// would have to wait for the disk.
 const BUSY_NS: u64 = 500_000;
 
 thread_local! {
-    /// Time until which this worker counts as idle, nanoseconds; 0 on other threads.
+    /// Monotonic time until which this worker counts as idle; 0 on other threads.
     static IDLE_UNTIL: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Notes that this worker of the runtime had nothing to do until now.
+/// Records that the current worker was idle until now.
 pub(crate) fn note_pause() {
     IDLE_UNTIL.set(clock::mono() + BUSY_NS);
 }
 
-/// Accepts rounds on a worker that has just paused, while another pauses.
+/// Accepts an inline commit if the current worker was idle just now and another worker is parked.
 struct Idle {
     runtime: Handle,
     offers: Sender<()>,
@@ -40,12 +40,13 @@ impl Borrower for Idle {
     }
 
     fn stalls(&self) {
-        // The blocked worker may be the one that watched sockets and timers. Any task wakes another, which takes that over.
+        // The blocked worker may be the one that polls sockets and timers. Spawning a task wakes another worker to take
+        // that over.
         drop(self.runtime.spawn(async {}));
     }
 }
 
-/// Has the runtime borrow rounds of `store` until that is closed.
+/// Enables inline commits for `store` until it is closed.
 pub(super) fn borrow(store: &Store) {
     let (offers, mut offered) = channel(1);
     let runtime = Handle::current();

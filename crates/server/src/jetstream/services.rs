@@ -1,5 +1,5 @@
-//! Subscriptions of a stream: its subjects, acks, pulls, flow control, direct gets. Each puts messages into the
-//! stream's inbox and returns at once.
+//! A stream's internal subscriptions: its subjects, acks, pulls, flow control and direct gets. Each one queues the
+//! message in the stream's inbox and returns immediately.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ fn put(stream: &Stream, message: &Routed<'_>, lane: &mut Lane, item: fn(Buffered
     }
 }
 
-/// Puts a published message into the stream's inbox.
+/// Queues a published message, and throttles its publisher if necessary.
 pub(super) fn publish(stream: &Stream, message: &Routed<'_>, lane: &mut Lane) {
     if !stream.sheds_message(message) {
         stream.inbox.push(weight(message), |inbox: &mut Inbox| {
@@ -64,25 +64,24 @@ impl Service for Ingest {
     }
 }
 
-/// Subscription for consumers, whose name is a token of the subject.
+/// Subscription to pulls, acks or flow control replies. One token of the subject names the consumer.
 #[derive(Debug)]
 struct ForConsumer {
     stream: Arc<Stream>,
-    /// Index of that token.
     token: usize,
-    /// Whether to ignore consumers without acks.
+    /// Whether it receives acks, which consumers with `AckPolicy::None` ignore.
     acks: bool,
     item: fn(BufferedMessage) -> Item,
 }
 
-/// Whether `sub` is the interest of another server of the cluster in all consumers of a stream.
+/// Whether `sub` is a routed server's wildcard interest in all consumers of a stream.
 fn is_follower(sub: &SubRef) -> bool {
     matches!(sub.0.target, Target::Route(_))
         && (sub.0.subject.ends_with(b".*") || sub.0.subject.ends_with(b".*.>"))
 }
 
-/// Whether only this stream's own servers subscribe to an ack or a flow control answer. These cross leaf nodes, gateways and
-/// imports, behind which a stream of the same name may have the consumer.
+/// Whether only this stream's peers subscribe to an ack or flow control reply. Such messages also cross leaf nodes,
+/// gateways and imports, behind which a stream of the same name may have the consumer.
 fn is_only_stream(found: &MatchSet<SubRef>) -> bool {
     let own = || found.plain.iter().filter(|sub| sub.0.is_own());
     let is_of_stream = |sub: &SubRef| match &sub.0.target {
@@ -93,12 +92,12 @@ fn is_only_stream(found: &MatchSet<SubRef>) -> bool {
     found.queues.is_empty() && found.plain.iter().all(is_of_stream)
 }
 
-/// Whether the stream's leader has to refuse `request`, which no consumer takes. The client's server sends no 503
-/// itself if it sees another server's interest in all consumers of the stream.
+/// Whether the stream's leader must send "no responders" for a `request` that matches no consumer. The client's server
+/// does not send the 503 itself if it sees another server's wildcard interest.
 fn needs_refusal(request: &Routed<'_>, lane: &mut Lane) -> bool {
     let found = lane.matches(request.subject);
     let is_for_others = if request.subject.starts_with(API_PREFIX.as_bytes()) {
-        // A cluster of nats-server may have a stream of the same name, and announces each consumer by its own subject.
+        // A nats-server cluster may have a stream of the same name, and subscribes to each consumer's literal subject.
         found.plain.iter().any(|sub| *sub.0.subject == *request.subject)
     } else {
         !is_only_stream(&found)
@@ -141,13 +140,13 @@ impl Service for ForConsumer {
     }
 }
 
-/// Subscription to direct gets, also of an origin that its mirror answers for.
+/// Subscription to direct gets for the stream itself, or for the origin that it mirrors.
 #[derive(Debug)]
 struct Direct {
     stream: Arc<Stream>,
-    /// Length of the subject up to the stream's name, bytes.
+    /// Length of the subject up to and including the dot after the stream's name.
     prefix: usize,
-    /// Whether the mirror answers only while it has caught up.
+    /// Whether it serves gets for the origin, which a mirror does only while it is caught up.
     for_origin: bool,
 }
 
@@ -156,7 +155,7 @@ impl Service for Direct {
         let Some(reply) = message.reply.filter(|_| !self.stream.sheds_request(message)) else {
             return true;
         };
-        // Another server cannot pass the request on to the next member.
+        // Only a local request can be declined: another server cannot retry with the next queue member.
         if self.for_origin && !message.is_from_server() && !self.stream.is_caught_up.load(Ordering::Relaxed) {
             return false;
         }
@@ -177,9 +176,10 @@ impl Service for Direct {
     }
 }
 
-/// Subscribes to the stream's subjects if this server leads it, otherwise only to requests that every replica answers.
+/// Updates the stream's subscriptions to match its config and this server's role. Only the leader subscribes to the
+/// stream's subjects.
 pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
-    // Taken first, so that the last call sees the latest configuration.
+    // Lock first, so that the last of several concurrent calls sees the latest config.
     let mut subs = stream.subs.lock();
     let is_draining = stream.is_draining.load(Ordering::Acquire);
     let leads = stream.serves() && !is_draining;
@@ -200,7 +200,7 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
     if config.allow_direct && (stream.serves() || !stream.lags.load(Ordering::Relaxed)) {
         wanted.extend(direct(stream, &stream.name, false));
     }
-    // Other servers choose among all that subscribe.
+    // Other servers pick any queue subscriber, so subscribe only while the mirror is caught up.
     let answers_for_origin = config.mirror_direct && stream.is_caught_up.load(Ordering::Relaxed);
     if let Some(mirror) = config.mirror.as_ref().filter(|_| answers_for_origin) {
         wanted.extend(direct(stream, &mirror.name, true));
@@ -208,7 +208,7 @@ pub(super) fn listen(stream: &Arc<Stream>, account: &Account) {
     replace(&mut subs, wanted, account);
 }
 
-/// Withdraws route interest in publishes, pulls and acks until the next [`listen`]. Direct gets are not affected.
+/// Withdraws the route interest in publishes, pulls and acks until the next [`update`]. Direct gets are not affected.
 pub(super) fn withdraw(stream: &Stream, account: &Account) {
     for sub in stream.subs.lock().iter().filter(|sub| sub.queue.is_none()) {
         account.withdraw(sub);
@@ -224,12 +224,13 @@ fn of_leader(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
             Arc::new(Ingest(Arc::clone(stream))),
         ));
     }
-    // The marker comes last.
+    // The leader marker must come last.
     wanted.push(pulls(stream, b"*"));
     wanted
 }
 
-/// Subscriptions of a follower that serves consumers. It takes pulls by name, since the wildcard marks the leader.
+/// Subscriptions of a follower that serves consumers. It subscribes to pulls by name, since the wildcard is the leader
+/// marker.
 fn of_follower(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
     let mut wanted = of_consumers(stream);
     wanted.extend(stream.consumers.read().keys().map(|name| pulls(stream, name)));
@@ -247,7 +248,7 @@ fn pulls(stream: &Arc<Stream>, consumer: &[u8]) -> Arc<Sub> {
     Sub::service(&pull_subject(&stream.name, consumer), Arc::new(service))
 }
 
-/// Subscriptions to acks and flow control, of every server that serves consumers.
+/// Subscriptions to acks and flow control replies, which every server that serves consumers needs.
 fn of_consumers(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
     let (name, long_form) = (&stream.name, &stream.long_form);
     let of_consumer = |subject: String, token: usize, acks: bool, item: fn(BufferedMessage) -> Item| {
@@ -270,7 +271,7 @@ fn of_consumers(stream: &Arc<Stream>) -> Vec<Arc<Sub>> {
     ]
 }
 
-/// Subscriptions to direct gets for `name`, shared with other replicas and mirrors.
+/// Queue subscriptions to direct gets for `name`, shared with other replicas and mirrors.
 fn direct(stream: &Arc<Stream>, name: &str, for_origin: bool) -> [Arc<Sub>; 2] {
     let subject = format!("$JS.API.DIRECT.GET.{name}");
     let prefix = subject.len() + 1;
@@ -285,7 +286,7 @@ fn direct(stream: &Arc<Stream>, name: &str, for_origin: bool) -> [Arc<Sub>; 2] {
     })
 }
 
-/// Replaces subscriptions by `wanted`. Common ones stay, so that no message is missed or received twice.
+/// Replaces `subs` with `desired`. Subscriptions in both sets stay, so that no message is missed or received twice.
 fn replace(subs: &mut Vec<Arc<Sub>>, wanted: Vec<Arc<Sub>>, account: &Account) {
     let subjects: HashSet<&[u8]> = wanted.iter().map(|sub| &*sub.subject).collect();
     let (stay, go): (Vec<_>, Vec<_>) = std::mem::take(subs)
@@ -299,7 +300,7 @@ fn replace(subs: &mut Vec<Arc<Sub>>, wanted: Vec<Arc<Sub>>, account: &Account) {
         }
     }
     subs.extend(stay.iter().cloned());
-    // The marker has to end first.
+    // The leader marker must be removed first.
     subs.sort_by_key(|sub| marked_stream(sub).is_none());
     account.unsubscribe_all(&go);
 }

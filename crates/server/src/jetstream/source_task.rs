@@ -1,6 +1,6 @@
-//! Copies from an origin by messages: creates a consumer through its API, stores deliveries, and acknowledges them once
-//! they are durable. Works with any server that answers on those subjects, in this account or another domain. Decides
-//! nothing.
+//! Copies from an origin stream over the NATS protocol: creates a consumer through the origin's API, stores the
+//! deliveries, and acknowledges them once they are durable. This works with any server that implements the API, in this
+//! account or in another domain. `RemoteSource` has the protocol logic; this module does the I/O.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,20 +25,20 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 
-/// Silence, even without heartbeats, after which a new consumer is requested. Also the longest wait for an answer.
+/// Time without deliveries or heartbeats after which the consumer is recreated. Also the timeout for the API response.
 const STALE: Duration = Duration::from_secs(10);
-/// Delay before an API without subscribers is tried again.
+/// Delay before a retry if the origin's API has no subscribers.
 const UNHEARD: Duration = Duration::from_secs(1);
-/// Interval of checks whether the stream still copies, while nothing is delivered.
+/// While idle: interval of the checks whether the stream still has this origin.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Interval of checks whether stored messages are durable.
+/// Interval of the checks whether stored messages are durable.
 const SETTLE: Duration = Duration::from_millis(5);
-/// Most bytes of queued deliveries.
+/// Bytes of queued deliveries above which their sender is throttled.
 const DELIVERED_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Weight of a delivery beside its body, bytes.
+/// Bytes that a delivery counts for in addition to its body.
 const OVERHEAD_BYTES: usize = 256;
 
-/// A delivery from the origin.
+/// A delivery or API response from the origin.
 #[derive(Debug)]
 struct Delivered {
     subject: Box<[u8]>,
@@ -57,12 +57,11 @@ impl Delivered {
     }
 }
 
-/// Queued messages of the origin.
+/// Queued messages from the origin.
 #[derive(Debug, Default)]
 struct OriginQueue {
     answer: Option<Delivered>,
     delivered: Vec<Delivered>,
-    /// Number of deliveries before the answer.
     before: usize,
 }
 
@@ -72,7 +71,7 @@ impl Pile for OriginQueue {
     }
 }
 
-/// Receives answers or deliveries.
+/// Queues either API responses or deliveries.
 #[derive(Debug)]
 struct Intake {
     mailbox: Arc<Mailbox<OriginQueue>>,
@@ -113,7 +112,7 @@ impl Service for Intake {
     }
 }
 
-/// Reply subject of a request.
+/// Generates a reply subject for an API request.
 fn reply_subject() -> String {
     let mut reply = "$JSC.R.".to_owned();
     random_name(8, &mut rand::random, &mut reply);
@@ -124,17 +123,16 @@ fn reply_subject() -> String {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ApiCall {
     pub(super) request: Request,
-    /// Whether a cluster behind a gateway answers that keeps a list of its own.
+    /// Whether the origin is in a foreign cluster: one behind a gateway that has a separate meta group.
     pub(super) is_abroad: bool,
 }
 
 impl ApiCall {
-    /// Sends a request without waiting for its answer.
     pub(super) fn tell(&self, account: &JsAccount) {
         self.send(account, &reply_subject());
     }
 
-    /// Sends the request. Gives whether it has a known receiver.
+    /// Sends the request. Returns `false` if its subject is known to have no subscribers.
     fn send(&self, account: &JsAccount, reply: &str) -> bool {
         let request = &self.request;
         let subject = request.subject.as_bytes();
@@ -153,15 +151,15 @@ impl ApiCall {
     }
 }
 
-/// The account in which an origin's API answers. In other clusters that is the system account: messages over a gateway in
-/// another account pass no import there.
+/// The account in which to reach an origin's API. For a foreign cluster that is the system account, since service
+/// imports there do not apply to messages from a gateway.
 fn api_account(account: &JsAccount, is_abroad: bool) -> Arc<Account> {
     let host = &account.jetstream.host;
     let system = is_abroad.then(|| host.accounts().get(host.system_account()));
     system.flatten().unwrap_or_else(|| Arc::clone(&account.account))
 }
 
-/// `block` with a header that names the account of the request.
+/// Returns the header `block` with a `Nats-Request-Info` header that names the requesting account.
 fn on_behalf(account: &JsAccount, block: &[u8]) -> Vec<u8> {
     let asker = ClientInfo {
         acc: account.account.name.to_string(),
@@ -181,7 +179,7 @@ pub(super) struct SourceTask<'a> {
     pub(super) stream: &'a Stream,
     pub(super) account: &'a JsAccount,
     pub(super) key: &'a str,
-    /// Whether the origin is in a cluster behind a gateway that keeps a list of its own.
+    /// Whether the origin is in a foreign cluster.
     pub(super) is_abroad: bool,
 }
 
@@ -201,12 +199,13 @@ struct OwedAcks {
     unsynced: VecDeque<Position>,
     /// The last durable message.
     synced: Position,
-    /// Open flow control requests, each with the last delivery it covers.
+    /// Unanswered flow control requests: the reply subject, and the consumer sequence that must be durable first.
     asked: VecDeque<(Vec<u8>, u64)>,
 }
 
 impl SourceTask<'_> {
-    /// Requests the messages of `ask` and stores deliveries until they end; `None` when the copying stream has ended.
+    /// Creates the consumer for `page_request`, and stores its deliveries until they stop. Returns `None` if the local
+    /// stream has ended.
     pub(super) async fn run(&self, ask: &Ask) -> Option<()> {
         let config = self.stream.config();
         let Some((_, stored)) = self.look().await? else {
@@ -223,7 +222,7 @@ impl SourceTask<'_> {
             if !answer.is_some_and(|answer| source.fall_back(answer.parts().1, &mut rand::random)) {
                 break answered;
             }
-            // Further servers of the origin's cluster may have refused the same request.
+            // Discard responses from other servers of the origin's cluster, which may have rejected the same request.
             collect(&mailbox);
         };
         let done = self.cross(source, &mailbox, answered, early).await;
@@ -232,7 +231,8 @@ impl SourceTask<'_> {
         done
     }
 
-    /// Sends the request of `source`, and waits for its answer. Deliveries before that go to `early`.
+    /// Sends the consumer request of `source`, and waits for the response. Deliveries that arrive earlier go to
+    /// `early`.
     async fn request(
         &self,
         source: &RemoteSource,
@@ -278,7 +278,8 @@ impl SourceTask<'_> {
             };
             return self.stream.ask(unheard).await;
         };
-        // A consumer that is reset may deliver earlier messages again before it knows.
+        // An existing consumer may deliver old messages until its reset takes effect, so drop what precedes the
+        // response.
         let first = if source.is_given() {
             delivered.split_off(before)
         } else {
@@ -289,7 +290,7 @@ impl SourceTask<'_> {
         let (block, body) = answer.parts();
         match source.on_answer(block, body) {
             Ok(()) => self.take(&mut wire, mailbox, source, first).await,
-            // The origin was created again, so earlier sequences mean nothing.
+            // The origin was recreated, so the earlier sequences no longer apply.
             Err(_) if before != source.identity() => {
                 let page = Page {
                     identity: source.identity().to_owned(),
@@ -306,8 +307,8 @@ impl SourceTask<'_> {
         }
     }
 
-    /// Stores `page` in the stream. Returns the last sequence taken and the last durable one; the inner value is `None`
-    /// if the stream no longer has this origin.
+    /// Stores `page` in the stream. Returns the origin's last accepted sequence and the last durable one. The inner
+    /// value is `None` if the stream no longer has this origin.
     async fn hand_over(&self, page: Page) -> Option<Option<(u64, u64)>> {
         let key = self.key.to_owned();
         let followed = self.stream.ask(move |task| {
@@ -336,7 +337,7 @@ impl SourceTask<'_> {
         let mut is_news = true;
         while silent < STALE {
             let followed = if is_news {
-                // After a lost delivery, messages are requested again.
+                // A delivery was lost, so return and request the messages again.
                 let Some(page) = read(&mut source, &delivered, taken, &mut owed) else {
                     return Some(());
                 };
@@ -345,12 +346,12 @@ impl SourceTask<'_> {
                 self.look().await?
             };
             let last = owed.unsynced.back().map_or(0, |last| last.seq);
-            // The origin was removed, or has an error: the next request will show which.
+            // The origin was removed from the config or has an error. The next request shows which.
             let Some((now_taken, safe)) = followed.filter(|(taken, _)| *taken >= last) else {
                 return Some(());
             };
             taken = now_taken;
-            // Without answers to flow control the origin pauses.
+            // Withholding flow control replies pauses the origin.
             if self.stream.backlog.full_gate().is_none() {
                 owed.tell(wire, &source, safe);
             }
@@ -382,7 +383,7 @@ fn collect(mailbox: &Mailbox<OriginQueue>) -> OriginQueue {
     post
 }
 
-/// Waits for the answer, up to `wait`; deliveries before it go to `early`.
+/// Waits up to `wait` for the API response. Deliveries that arrive earlier go to `early`.
 async fn answered(
     mailbox: &Mailbox<OriginQueue>,
     wait: Duration,
@@ -399,7 +400,8 @@ async fn answered(
     }
 }
 
-/// Converts deliveries to a page; `taken` is the last sequence the stream had before.
+/// Converts deliveries to a page, or returns `None` if one was lost. `stored_seq` is the last sequence that the stream
+/// has accepted.
 fn read(source: &mut RemoteSource, delivered: &[Delivered], taken: u64, owed: &mut OwedAcks) -> Option<Page> {
     let mut page = Page {
         start: (taken > 0).then_some(Start::Seq(taken + 1)),
@@ -434,7 +436,7 @@ fn read(source: &mut RemoteSource, delivered: &[Delivered], taken: u64, owed: &m
 }
 
 impl OwedAcks {
-    /// Answers flow control requests whose messages are durable, up to `safe`.
+    /// Replies to the flow control requests whose messages are durable, that is, at or below `durable_seq`.
     fn tell(&mut self, wire: &mut Wire, source: &RemoteSource, safe: u64) {
         while let Some(at) = self.unsynced.pop_front_if(|at| at.seq <= safe) {
             self.synced = at;

@@ -1,4 +1,4 @@
-//! Location of JetStream's data, and the resources it may use.
+//! The storage directory and its lock, and the disk and memory limits that derive from the machine.
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -9,14 +9,12 @@ use natterjack_config::options::{Cipher as ConfigCipher, Options, Secret};
 use natterjack_store::{Cipher, Encryption, Key};
 use rustix::io::Errno;
 
-/// Part of the disk that is reserved for when it is full,
+/// The emergency reserve for a full disk is the disk size divided by this, within the two bounds below.
 const RESERVE_SHARE: u64 = 32;
-/// at least this much,
 const RESERVE_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// and at most this much.
 const RESERVE_BYTES_MAX: u64 = 24 * 1024 * 1024;
 
-/// JetStream's folder in the configured directory, or in the one for temporary files.
+/// The `jetstream` folder in the configured `store_dir`, or in the system's temporary directory.
 pub(super) fn folder(options: &Options) -> PathBuf {
     let base = options.storage().map_or_else(
         || std::env::temp_dir().join("nats"),
@@ -25,7 +23,7 @@ pub(super) fn folder(options: &Options) -> PathBuf {
     base.join("jetstream")
 }
 
-/// Locks the folder for this process. Errors are in nats-server's words.
+/// Creates the folder if needed, and locks it for this process. Errors use nats-server's texts where it has them.
 pub(super) fn lock(folder: &Path) -> Result<File, String> {
     match folder.metadata() {
         Ok(found) if found.is_dir() => {}
@@ -58,7 +56,7 @@ pub(super) fn lock(folder: &Path) -> Result<File, String> {
     Ok(file)
 }
 
-/// Syncs the folder itself, which some file systems do not support but the store needs.
+/// Syncs the directory itself. The store depends on that, but some file systems do not support it.
 fn sync_folder(folder: &Path) -> Result<(), String> {
     let name = folder.display();
     let synced = File::open(folder).and_then(|folder| folder.sync_all());
@@ -82,7 +80,7 @@ fn make(folder: &Path) -> Result<(), String> {
             ErrorKind::NotADirectory => return "storage directory is not a directory".to_owned(),
             _ => error.to_string(),
         };
-        // The first missing folder is the one that failed.
+        // Report the outermost missing folder, which is the one that could not be created.
         let missing = folder.ancestors().take_while(|path| !path.exists()).last();
         format!(
             "could not create storage directory - mkdir {}: {why}",
@@ -91,7 +89,7 @@ fn make(folder: &Path) -> Result<(), String> {
     })
 }
 
-/// Configured encryption.
+/// The configured encryption at rest.
 pub(crate) fn encryption(options: &Options) -> Option<Encryption> {
     let js = &options.jetstream;
     let key = |secret: &Secret| Key::new(secret.expose());
@@ -105,22 +103,22 @@ pub(crate) fn encryption(options: &Options) -> Option<Encryption> {
     })
 }
 
-/// Disk space of all files in `folder`, bytes. Unreadable ones are skipped.
+/// Disk space used by all files under `folder`, bytes. Skips unreadable files.
 fn taken(folder: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(folder) else {
         return 0;
     };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => taken(&entry.path()),
-        // The unit of this count, whatever the block size of the disk is.
+        // `st_blocks` counts 512-byte units, regardless of the disk's block size.
         Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
     });
     sizes.sum()
 }
 
-/// Space to reserve for when the disk of `folder` is full, bytes. To free deleted messages, a busy stream must first
-/// copy up to 12 MiB from memory to segments. Small disks reserve less.
+/// Bytes to reserve for when the disk of `folder` is full. To free deleted messages, a busy stream must first copy up
+/// to 12 MiB from memory to segments. Small disks reserve less.
 pub(super) fn reserve(folder: &Path) -> u64 {
     (disk_size(folder).unwrap_or(0) / RESERVE_SHARE).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES_MAX)
 }
@@ -130,7 +128,7 @@ fn disk_size(folder: &Path) -> Option<u64> {
     Some(disk.f_blocks.saturating_mul(disk.f_frsize))
 }
 
-/// Full journal files above which streams make checkpoints: on a small disk, an eighth of it.
+/// Number of full journal files above which streams must checkpoint. On a small disk they take up an eighth of it.
 pub(super) fn journal_files_max(folder: &Path) -> usize {
     let default = natterjack_store::StoreOptions::default();
     let files =
@@ -138,13 +136,14 @@ pub(super) fn journal_files_max(folder: &Path) -> usize {
     files.unwrap_or(usize::MAX).clamp(2, default.journal_files_max)
 }
 
-/// Whether the log that is kept for an absent server could fill the disk.
+/// Whether free space is so low that retaining the raft log for an offline peer could fill the disk.
 pub(super) fn is_short_of_space(folder: &Path) -> bool {
     const FREE_BYTES_MIN: u64 = 2 << 30;
     rustix::fs::statvfs(folder).is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN)
 }
 
-/// Default memory and disk space for streams: three quarters of what is free or already used by them.
+/// The memory and file storage limits. They default to 75% of the machine's memory, and to 75% of the disk space that
+/// is free or already used by the store.
 pub(super) fn resources(options: &Options, folder: &Path) -> (u64, u64) {
     let configured = &options.jetstream;
     let memory = configured
@@ -159,7 +158,7 @@ pub(super) fn resources(options: &Options, folder: &Path) -> (u64, u64) {
     (memory, disk)
 }
 
-/// Memory of the machine, or `GOMEMLIMIT` if that is less: operators of nats-server set it for containers.
+/// The machine's memory, or `GOMEMLIMIT` if that is less. Operators of nats-server set that variable in containers.
 fn machine_memory() -> u64 {
     let machine = rustix::system::sysinfo().totalram;
     let limit = std::env::var("GOMEMLIMIT").ok();
@@ -168,8 +167,8 @@ fn machine_memory() -> u64 {
         .map_or(machine, |limit| limit.min(machine))
 }
 
-/// Bytes as the Go runtime reads `GOMEMLIMIT`: a whole number with `B`, `KiB`, `MiB`, `GiB`, `TiB` or nothing behind it.
-/// `off` is no limit.
+/// Parses a size as the Go runtime parses `GOMEMLIMIT`: an integer with an optional suffix `B`, `KiB`, `MiB`, `GiB` or
+/// `TiB`. Returns `None` for `off` and for invalid text.
 fn go_bytes(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let shift = match &text[digits.len()..] {
@@ -183,10 +182,10 @@ fn go_bytes(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// Part of the memory for indexes if none is configured.
+/// The default memory budget is the available memory divided by this.
 const BUDGET_SHARE: u64 = 16;
 
-/// Memory budget for indexes of all streams on disk, bytes.
+/// Memory budget for the indexes of all file streams, bytes.
 pub(super) fn memory_budget(options: &Options) -> usize {
     let configured = options.jetstream.memory_budget_bytes;
     let budget = configured.unwrap_or_else(|| {
@@ -201,7 +200,7 @@ pub(super) fn memory_budget(options: &Options) -> usize {
     usize::try_from(budget).unwrap_or(usize::MAX)
 }
 
-/// Files with memory limits of this process's control group and its parents, for cgroup versions 2 and 1.
+/// Paths of the memory limit files of this process's cgroup and its ancestors, for cgroup v2 and v1.
 fn limit_files(groups: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for line in groups.lines() {
@@ -223,7 +222,7 @@ fn limit_files(groups: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Parses a kernel limit; `max` means none.
+/// Parses a cgroup limit. Returns `None` for `max`.
 fn parse_limit(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }

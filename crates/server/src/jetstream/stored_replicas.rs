@@ -1,4 +1,4 @@
-//! Replicas of a cluster's streams, read from the store of a stopped member. Takes no part in their groups, and votes for nobody.
+//! Reads the stream replicas in the store of a stopped cluster member, for `export`. No raft member is started.
 
 use std::io;
 
@@ -14,37 +14,35 @@ use super::moved::StoredStream;
 use super::{JetStream, strays};
 use crate::clock;
 
-/// Entries read from a log at a time, bytes.
+/// Bytes that are read from a log at a time.
 const READ_BYTES: usize = 1 << 20;
 
 /// A replica in the store, with every entry of its log applied.
 pub(crate) struct StoredReplica {
-    /// Account of its stream.
     pub(crate) account: String,
-    /// Its content.
     pub(crate) kept: StoredStream,
-    /// Servers with a replica of the stream, this one included.
+    /// Number of the stream's peers, including this server.
     pub(crate) servers: usize,
-    /// Messages at its end that this server did not know to be committed. The other servers may have others there.
+    /// Number of trailing messages that this server did not know to be committed. Its peers may have different ones.
     pub(crate) open: u64,
-    /// Reason why messages before its end may be missing, if there is one.
+    /// Why messages may be missing, if they may.
     pub(crate) gap: Option<String>,
-    /// Holds the files that `kept` refers to.
+    /// Keeps the files open that `stream` refers to.
     _group: StreamGroup,
 }
 
-/// Streams of a cluster as one member's store has them.
+/// The streams of a cluster, as one member's store has them.
 #[derive(Default)]
 pub(crate) struct StoredReplicas {
     /// Replicas in this store.
     pub(crate) here: Vec<StoredReplica>,
-    /// Streams on disks of other servers only: accounts and names.
+    /// Account and name of the file streams that have no replica in this store.
     pub(crate) elsewhere: Vec<(String, String)>,
     /// Replicas that cannot be read, with the reason.
     pub(crate) unreadable: Vec<String>,
 }
 
-/// Calls `each` for the content of the entries of `log` behind `at`, in order.
+/// Calls `visit` for each entry of `log` after index `at` that has a body, in order.
 pub(super) fn read_behind(
     log: &MemberLog,
     at: LogIndex,
@@ -65,7 +63,7 @@ pub(super) fn read_behind(
     Ok(())
 }
 
-/// The cluster's list of streams, as far as this server has it.
+/// Rebuilds the meta state from this server's checkpoint and log.
 fn registry(log: &MemberLog) -> io::Result<Registry> {
     let (mut registry, mut at) = (Registry::default(), LogIndex(0));
     if let Some((applied, state)) = log.checkpoint() {
@@ -85,7 +83,7 @@ fn registry(log: &MemberLog) -> io::Result<Registry> {
     Ok(registry)
 }
 
-/// Reads the replica in `log` and `store`. `known` is its stream in the cluster's list.
+/// Reads the replica in `log` and `store`. `assigned_stream` is its entry in the meta state.
 fn read(
     log: MemberLog,
     store: Box<dyn MsgStore>,
@@ -155,10 +153,10 @@ fn read(
 }
 
 impl JetStream {
-    /// Reads all replicas in the store. To be called instead of [`Self::start`].
+    /// Reads all replicas in the store. Call this instead of [`Self::start`].
     ///
     /// # Errors
-    /// When the list of streams cannot be read.
+    /// The meta state cannot be read.
     pub(crate) fn read_replicas(&self) -> io::Result<StoredReplicas> {
         let registry = registry(&self.store.member_group(CLUSTER_GROUP)?)?;
         let stored = self.store.streams()?;

@@ -1,5 +1,8 @@
-//! Stray streams, which are stored but not listed: after a partial restore of a backup, or when the list was damaged.
-//! The server lists a stray again if its label conflicts with no other stream; the store sets the rest aside.
+//! Stream labels, and stray streams: folders in the store that the catalog does not list, after a partly restored
+//! backup or damage to the catalog.
+//!
+//! Each folder has a label that identifies its stream. At start-up a stray is added back to the catalog unless it
+//! conflicts with another stream or cannot be identified. Otherwise it is quarantined.
 
 use std::sync::Arc;
 
@@ -14,18 +17,19 @@ use super::JetStream;
 use super::account::JsAccount;
 use crate::spawn::vital;
 
-/// Label of a stream's folder, which identifies the stream.
+/// Encodes the label of a standalone stream's folder.
 pub(super) fn label(assignment: &Assignment) -> bytes::Bytes {
     Change::Create(Box::new(assignment.clone())).encode()
 }
 
-/// Label of a replica's folder. It has the group too, so that it is not taken for an unreplicated stream.
+/// Encodes the label of a replica's folder. It includes the raft group id, so that the folder is not mistaken for a
+/// standalone stream.
 pub(super) fn replica_label(group: u64, assignment: &Assignment) -> bytes::Bytes {
     let host = LocalEntry::Host(group, assignment.group).encode();
     [host, label(assignment)].concat().into()
 }
 
-/// Parses a label: the stream, and its group if it is a replica.
+/// Parses a label. Returns the raft group id if it is a replica's, and the stream.
 pub(super) fn read_label(label: &[u8]) -> Option<(Option<u64>, Assignment)> {
     match LocalEntry::decode(label)? {
         LocalEntry::Change(Change::Create(assignment)) => Some((None, *assignment)),
@@ -38,12 +42,12 @@ pub(super) fn read_label(label: &[u8]) -> Option<(Option<u64>, Assignment)> {
     }
 }
 
-/// Whether two entries are the same stream: another one of its name has a different creation time.
+/// Whether two entries describe the same stream. A recreated stream has the same name but a different creation time.
 pub(super) fn is_same(one: &Assignment, other: &Assignment) -> bool {
     (&one.account, &one.config.name, one.created) == (&other.account, &other.config.name, other.created)
 }
 
-/// Updates the label to the stream's configuration.
+/// Updates a standalone stream's label to its current config.
 pub(super) fn relabel(group: &mut StreamGroup) {
     if let Some(Change::Create(mut assignment)) = Change::decode(&group.label()) {
         assignment.config = group.stream().config().clone();
@@ -52,7 +56,7 @@ pub(super) fn relabel(group: &mut StreamGroup) {
 }
 
 impl JetStream {
-    /// Lists stored streams again that are not in `known`, and adds them there.
+    /// Adopts or quarantines each stored stream that is not in `known`, and adds the adopted ones to `known`.
     pub(super) fn take_in_strays(self: &Arc<Self>, known: &mut Vec<GroupId>) -> Result<(), String> {
         for stray in self.store.strays(known).map_err(|e| e.to_string())? {
             match self.take_in(&stray) {
@@ -68,7 +72,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Has the store set a stream aside that cannot be listed, and logs why.
+    /// Quarantines a stray stream that cannot be adopted, and logs why.
     pub(super) fn leave_aside(&self, stray: &Stray, why: &str) -> Result<(), String> {
         let aside = self.store.set_aside(stray, why).map_err(|e| e.to_string())?;
         if let Some(aside) = aside {
@@ -85,7 +89,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Opens a stray stream under its old name. Returns account, name and number of messages.
+    /// Opens a stray stream and adds it to the catalog. Returns a description for the log.
     fn take_in(self: &Arc<Self>, stray: &Stray) -> Result<String, String> {
         let assignment = self.identify(stray)?;
         let (account_name, name) = (&assignment.account, &assignment.config.name);
@@ -101,7 +105,7 @@ impl JetStream {
         let messages = crate::banner::count(stream.state.lock().messages);
         let text = format!("'{account_name} > {name}' with {messages} messages");
         if let Err(error) = self.meta.change_at_start(Change::Create(Box::new(assignment))) {
-            // The stream works anyway; the next start lists it again.
+            // The stream works anyway, and the next start adopts it again.
             tracing::warn!("Stream {text} could not be put into the list of streams: {error}");
         }
         vital("A stream", task.run());
@@ -138,7 +142,8 @@ impl JetStream {
         })
     }
 
-    /// Records durably that a stream is deleted, or incomplete, so that the next start removes its files.
+    /// Durably marks a stream as deleted or incomplete, so that the next start removes its files instead of adopting
+    /// them.
     pub(super) async fn disown(&self, group: GroupId) -> Result<(), String> {
         let store = self.store.clone();
         let done = spawn_blocking(move || store.disown(group)).await;
@@ -146,7 +151,7 @@ impl JetStream {
     }
 }
 
-/// The conflict that keeps a stream out of the account, if there is one.
+/// Describes the name or subject conflict that prevents adding a stream to the account, if there is one.
 fn in_the_way(account: &JsAccount, assignment: &Assignment) -> Option<String> {
     let config = &assignment.config;
     for other in account.held() {

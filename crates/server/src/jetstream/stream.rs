@@ -1,4 +1,5 @@
-//! A stream as other tasks see it: its inbox, and its last published state.
+//! The handle through which other tasks use a stream: the inbox of its task, and the state that the task last
+//! published.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -25,77 +26,74 @@ use crate::clock;
 use crate::mailbox::{Gate, Mailbox};
 use crate::router::sub::Sub;
 
-/// Size of the inbox above which publishers wait, bytes.
+/// Inbox size above which publishers are throttled.
 const INBOX_BYTES: usize = 4 * 1024 * 1024;
 
-/// A consumer as other tasks see it.
+/// What the stream's subscriptions need to know about a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Named {
-    /// Whether it expects acks.
     pub(super) acks: bool,
-    /// Whether this server serves it.
+    /// Whether this server serves the consumer.
     pub(super) is_here: bool,
 }
 
-/// A stream.
+/// Shared handle of a stream. Its [`StreamTask`] owns the stream's state.
 #[derive(Debug)]
 pub(crate) struct Stream {
-    /// Name.
     pub(crate) name: String,
-    /// Its group in the store.
+    /// The stream's id in the local store, which is not its raft group id.
     pub(crate) group: GroupId,
-    /// When it was created.
     pub(crate) created: GoTime,
-    /// `<domain>.<account hash>` in ack and flow control subjects of the long form.
+    /// The `<domain>.<account hash>` tokens of v2 ack and flow control subjects.
     pub(super) long_form: String,
-    /// Configuration as stored.
+    /// The config as it is stored.
     pub(crate) config: RwLock<Arc<StreamConfig>>,
-    /// Its consumers by name.
+    /// The consumers by name.
     pub(crate) consumers: RwLock<HashMap<Box<[u8]>, Named>>,
-    /// Whether the cluster has yet to learn the present names of its consumers.
+    /// Whether the consumer names have changed since they were last recorded for the other servers.
     pub(super) has_new_names: AtomicBool,
     pub(super) changed_consumers: Mutex<ChangedConsumers>,
-    /// Whether other servers serve some of its consumers.
+    /// Whether other servers serve some of the consumers.
     pub(super) has_away: AtomicBool,
-    /// Raft groups that its consumers have of their own.
+    /// The raft groups of the consumers that have their own.
     pub(crate) groups: Mutex<Vec<ShownGroup>>,
     pub(super) inbox: Mailbox<Inbox>,
     pub(super) backlog: Backlog,
-    /// Wakes its task when background work of its store has ended.
+    /// Wakes the task when a background job of the stream's store has ended.
     pub(super) job_ended: Notify,
     pub(super) room: Room,
     pub(super) subs: Mutex<Vec<Arc<Sub>>>,
-    /// State after the task's last round.
+    /// The state as of the task's last round.
     pub(crate) state: Mutex<StreamState>,
-    /// Whether `state` includes all damaged messages.
+    /// Whether the store has verified its data, so that `state` reports all damaged messages.
     pub(super) is_verified: AtomicBool,
-    /// Whether messages may be missing unnoticed, since no other server has the stream.
+    /// Whether this is the stream's only replica and may have lost an unknown number of messages.
     pub(super) has_gap: AtomicBool,
-    /// Whether `state` lacks acknowledged messages.
+    /// Whether messages were acknowledged since `state` was published.
     pub(super) has_told: AtomicBool,
     /// Number of messages received so far.
     pub(crate) published: AtomicU64,
-    /// Notified when there are new messages.
+    /// Notifies local mirrors and sources of new messages.
     pub(super) waiting_mirrors: Notify,
-    /// Keys of the origins it copies.
+    /// Keys of the origins that have a running copy task.
     pub(super) following: Mutex<HashSet<String>>,
-    /// For a mirror: whether it has caught up.
+    /// For a mirror: whether it has caught up with its origin.
     pub(super) is_caught_up: AtomicBool,
     /// Whether this replica is too far behind its leader to answer direct gets.
     pub(super) lags: AtomicBool,
-    /// Whether other servers may have replicas.
+    /// Whether the stream belongs to a raft group of the cluster.
     pub(super) is_replica: bool,
-    /// This server's member of the raft group, if there is one.
+    /// The local member of that raft group.
     pub(super) member: Mutex<Option<Arc<Member>>>,
-    /// State that it is copying from another server.
+    /// The snapshot that this replica is installing from a peer.
     pub(super) lacks: Mutex<Option<Lack>>,
-    /// Term in which this server leads; 0 if it does not, or if the stream is not replicated.
+    /// The term in which this server leads; 0 on a follower and for a standalone stream.
     pub(super) leads: AtomicU64,
-    /// Locked during a handover of the leadership.
+    /// Held during a leadership handover.
     pub(super) handover: tokio::sync::Mutex<()>,
-    /// Whether this leader takes no more messages, because it is about to hand over.
+    /// Whether this leader has stopped accepting messages for a handover.
     pub(super) is_draining: AtomicBool,
-    /// Whether its task wants the pulls and acks for consumers of other servers, because some are moving.
+    /// Whether consumers are moving, so that the task also needs the pulls and acks for remotely served consumers.
     pub(super) has_moving_consumers: AtomicBool,
     /// Number of consumers whose waiting pulls are being offered to a successor.
     pub(super) pull_offers: AtomicUsize,
@@ -145,23 +143,22 @@ impl Stream {
         }
     }
 
-    /// Its configuration.
     pub(crate) fn config(&self) -> Arc<StreamConfig> {
         Arc::clone(&self.config.read())
     }
 
-    /// Runs `call` in the stream's task, in order with all other events.
+    /// Queues `call` to run in the stream's task, in order with all other events.
     pub(super) fn call(&self, call: impl FnOnce(&mut StreamTask) + Send + 'static) {
         let call: Call = Box::new(call);
         self.inbox.push(0, |inbox| inbox.items.push(Item::Call(call)));
     }
 
-    /// The same for a closure that only reads, and therefore waits for messages in flight.
+    /// Like [`Self::submit`], but `read` also waits for the in-flight messages that a client may expect to see.
     pub(super) fn read(&self, read: impl FnOnce(&mut StreamTask) + Send + 'static) {
         self.call(move |task| task.read(read));
     }
 
-    /// Runs a closure in the stream's task and waits for its result; `None` when the stream has ended.
+    /// Runs `call` in the stream's task and waits for its result. Returns `None` if the task has ended.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
@@ -169,7 +166,7 @@ impl Stream {
         self.begin(call).await.ok()
     }
 
-    /// The same without waiting; the receiver gets the result.
+    /// Queues `call` immediately, and returns a receiver for its result.
     pub(super) fn begin<T: Send + 'static>(
         &self,
         call: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
@@ -181,7 +178,7 @@ impl Stream {
         receiver
     }
 
-    /// Runs a read-only closure in the stream's task and waits for its result.
+    /// Like [`Self::submit_read`], but waits for the result.
     pub(super) async fn ask_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut StreamTask) -> T + Send + 'static,
@@ -193,7 +190,8 @@ impl Stream {
         receiver.await.ok()
     }
 
-    /// The same once a follower has applied `entry`, or has waited for it as long as for a direct get.
+    /// Like [`Self::execute_read`], but a follower first waits until it has applied `entry`, up to the timeout of
+    /// direct gets.
     pub(super) async fn ask_after<T: Send + 'static>(
         &self,
         entry: LogIndex,
@@ -215,17 +213,17 @@ impl Stream {
         }
     }
 
-    /// Whether other servers serve consumers of a stream that this server leads.
+    /// Whether other servers serve some of the consumers.
     pub(super) fn has_away(&self) -> bool {
         self.has_away.load(Ordering::Relaxed)
     }
 
-    /// Number of queued events.
+    /// Number of items in the inbox.
     pub(crate) fn waiting(&self) -> usize {
         self.inbox.look(|inbox| inbox.items.len())
     }
 
-    /// All its consumers, as this server knows them.
+    /// All consumers as this replica knows them, regardless of which server serves them.
     pub(crate) async fn seen_consumers(&self) -> Vec<SeenConsumer> {
         let seen = self.ask(|task| task.group.seen_consumers(clock::now()));
         seen.await.unwrap_or_default()
@@ -246,7 +244,7 @@ impl Stream {
         seen.await.unwrap_or_default()
     }
 
-    /// Infos on all consumers that this server serves.
+    /// Infos of the consumers that this server serves.
     pub(crate) async fn consumer_infos(&self) -> Vec<ConsumerInfo> {
         let infos = self.ask(|task| {
             let ids = served_here(task.group.consumers());
@@ -259,7 +257,7 @@ impl Stream {
     }
 }
 
-/// Consumers that this server serves. The stream's leader knows neither the clients nor the pending count of others.
+/// Ids of the consumers that this server serves. Only the serving server knows a consumer's clients and pending count.
 fn served_here(consumers: &Consumers) -> Vec<u32> {
     consumers
         .ids()
@@ -270,22 +268,21 @@ fn served_here(consumers: &Consumers) -> Vec<u32> {
 /// A consumer with an undelivered message.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// Info on the consumer.
     pub(crate) info: ConsumerInfo,
-    /// When its next message was stored, nanoseconds since 1970.
+    /// Timestamp of the next message to deliver, nanoseconds since 1970.
     pub(crate) next_ns: i64,
-    /// Reasons why it does not deliver; empty if it does.
+    /// Why the consumer is not delivering; empty if it is.
     pub(crate) reasons: Vec<Reason>,
 }
 
 impl Stream {
-    /// Progress of its mirror and its sources.
+    /// Progress of the stream's mirror and sources.
     pub(crate) async fn origins(&self) -> (Option<SourceInfo>, Vec<SourceInfo>) {
         let info = self.ask(|task| task.group.info(clock::now())).await;
         info.map_or_else(Default::default, |info| (info.mirror, info.sources))
     }
 
-    /// Consumers whose next message has waited for at least `least_ns`.
+    /// The locally served consumers whose next message is at least `min_age_ns` old.
     pub(crate) async fn waiting_consumers(&self, least_ns: i64) -> Vec<Waiting> {
         let found = self.ask(move |task| {
             let ids = served_here(task.group.consumers());
@@ -307,7 +304,7 @@ impl Stream {
     }
 }
 
-/// Tells a stream that the interest in a deliver subject may have changed.
+/// Notifies a stream's task that the interest in a deliver subject may have changed.
 #[derive(Debug)]
 pub(super) struct Listeners {
     pub(super) stream: Arc<Stream>,

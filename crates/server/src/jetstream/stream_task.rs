@@ -1,5 +1,9 @@
-//! A stream's task, the only one that changes the stream. Each round takes all queued events, decides in order, lets
-//! consumers deliver, and writes and flushes once. Entries become durable while the next round gathers.
+//! The task that owns a stream and its consumers. No other task changes them.
+//!
+//! It works in rounds. A round takes all events from the inbox, applies them in order, lets the consumers deliver,
+//! proposes the resulting log entries, publishes the stream's state, and flushes its output once. The entries become
+//! durable while the next round's events queue up, and their commits arrive as further events. A publisher is
+//! acknowledged only when its entry is committed.
 
 mod backlog;
 mod checkpoints;
@@ -44,18 +48,18 @@ use crate::clock;
 use crate::router::message::no_responders;
 use crate::spawn::{LONG_BYTES, aside};
 
-/// Most messages that consumers deliver in a round.
+/// Maximum number of messages that consumers deliver in one round.
 const ROUND_MESSAGES: usize = 1024;
-/// Interval of checks whether an overloaded store has caught up.
+/// Interval of the checks whether an overloaded store has caught up.
 const BEHIND: Duration = Duration::from_millis(1);
 
-/// Tokens of a short flow control subject.
+/// Number of tokens in a v1 flow control subject.
 const FLOW_TOKENS: usize = 5;
 
-/// Continuation with the outcome of a command.
+/// Receives the outcome of a proposed command.
 pub(super) type Then = Box<dyn FnOnce(&mut StreamTask, Outcome) + Send>;
 
-/// Owns a stream.
+/// The state of a stream's task.
 pub(crate) struct StreamTask {
     pub(super) stream: Arc<Stream>,
     pub(super) group: StreamGroup,
@@ -72,22 +76,21 @@ pub(crate) struct StreamTask {
     pulls: Pulls,
     /// Open fast batches of the leader that is handing over, in case this server succeeds it.
     pub(super) fast_batches: Vec<u8>,
-    /// Deliver subjects watched, by consumer.
+    /// The watched deliver subjects, by consumer.
     pub(super) watched: HashMap<u32, Vec<u8>>,
     upkeep_at: u64,
-    /// Time of the store's last upkeep.
     upkept_at: u64,
-    /// Earliest time to log refused messages again.
+    /// Earliest time at which rejected messages are logged again.
     say_at: u64,
     wants_checkpoint: bool,
-    /// Whether JetStream is disabled for its account, or has stopped.
+    /// Whether JetStream is disabled for the account, or is shutting down.
     pub(super) is_off: bool,
-    /// Whether another server leads the stream.
+    /// Whether this is a replica that does not lead the stream.
     pub(super) follows: bool,
     ended: Option<oneshot::Sender<Ended>>,
 }
 
-/// Parts of a stream whose task has ended.
+/// What is left of a stream when its task has ended.
 pub(super) struct Ended {
     pub(super) group: StreamGroup,
     pub(super) log: Log,
@@ -128,12 +131,12 @@ impl StreamTask {
         task
     }
 
-    /// Runs until the stream ends.
+    /// Runs rounds until [`Self::end`] is called.
     pub(super) async fn run(mut self) {
         let mut spare = Inbox::default();
         let mut backlog = VecDeque::new();
         loop {
-            // Queued messages wait while the store is overloaded, and so do their publishers.
+            // While the store is overloaded, messages stay in the inbox, which throttles their publishers.
             if self.flying.is_empty() && self.group.store().is_behind() {
                 self.catch_up().await;
                 continue;
@@ -168,12 +171,12 @@ impl StreamTask {
             ];
             let due = due.into_iter().flatten().min().unwrap_or(u64::MAX);
             let wait = Duration::from_nanos(due.min(self.upkeep_at).saturating_sub(now));
-            // Slightly late at most: stream timers are in nanoseconds, the runtime's in milliseconds.
+            // May wake slightly late: stream timers have nanosecond resolution, Tokio's have milliseconds.
             let _either = timeout(wait, self.stream.inbox.arrived()).await;
         }
         self.stream.inbox.close();
         self.stream.backlog.open();
-        // A change of role may have subscribed again since the request to end.
+        // A role change may have subscribed again since `end` was called.
         super::services::silence(&self.stream, &self.wire.lane.account);
         let Self {
             group, log, ended, ..
@@ -183,7 +186,7 @@ impl StreamTask {
         }
     }
 
-    /// Ends the task after this round, and sends its parts to `ended`.
+    /// Ends the task after this round, and sends its state and log to `ended`.
     pub(super) fn end(&mut self, ended: oneshot::Sender<Ended>) {
         self.stop_offering_pulls();
         self.release_gets(u64::MAX);
@@ -197,7 +200,7 @@ impl StreamTask {
         u64::from(self.stream.group.0) << 32 | u64::from(consumer)
     }
 
-    /// Runs one round. Returns whether there is more to do at once.
+    /// Runs one round. Returns whether another round should follow immediately.
     fn round(&mut self, inbox: &mut Inbox) -> bool {
         let bytes = inbox.bytes;
         let now = clock::now();
@@ -212,7 +215,7 @@ impl StreamTask {
         let mut items = std::mem::take(&mut inbox.items);
         for item in items.drain(..) {
             match item {
-                // The leader gets the message as well.
+                // The leader receives the message too.
                 Item::Publish(_) | Item::Refused(_) if self.follows => {}
                 Item::Publish(kept) => {
                     published += 1;
@@ -239,17 +242,18 @@ impl StreamTask {
         self.settle_consumers();
         let more = !self.is_off && self.group.run(now, &mut self.wire, ROUND_MESSAGES);
         self.run_groups(now);
-        // If the upkeep below ends an overload, no event would follow to have the waiting proposals written.
+        // Check this before the upkeep below. If that ends an overload, no other event would trigger writing the
+        // proposals.
         let is_held_back = self.group.store().is_behind();
         self.pump(now);
         self.offer_pulls();
         self.share_pulls();
-        // The log may have refused proposals.
+        // The log may have rejected proposals.
         self.note_backlog();
         if published > 0 {
             self.stream.published.fetch_add(published, Ordering::Relaxed);
         }
-        // Before acks are sent, since a client may query the account's usage at once.
+        // Publish the state before flushing the acks, since a client may query the account's usage immediately.
         self.show();
         self.wire.lane.flush();
         self.wire.stopwatch.end(self.wire.host.timings());
@@ -276,7 +280,7 @@ impl StreamTask {
     fn publish(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
         let message = inbox.message(kept);
         if self.is_off {
-            // It was queued before the stream unsubscribed, and the store may be closed.
+            // The message was queued before the stream unsubscribed, and the store may be closed.
             let reply = message.reply.unwrap_or_default();
             self.wire.send(reply, None, &no_responders(message.subject), &[]);
             return;
@@ -304,7 +308,7 @@ impl StreamTask {
         }
     }
 
-    /// Consumer named by token `at` of a subject.
+    /// Looks up the consumer that token `token_index` of `subject` names.
     fn consumer_in(&mut self, subject: &[u8], at: usize) -> Option<u32> {
         let name = natterjack_subject::tokens(subject).nth(at)?;
         self.group.consumers().lookup(std::str::from_utf8(name).ok()?)
@@ -327,7 +331,7 @@ impl StreamTask {
         }
         let body = message.payload();
         if self.follows && parse_pull(body).is_ok_and(|pull| pull.no_wait) {
-            // The client may have the leader's ack for a message that this follower has yet to apply.
+            // The client may have the leader's ack for a message that this follower has not applied yet.
             let (reply, body) = (reply.to_vec(), body.to_vec());
             return self.read_current(move |task| task.take_pull(id, &reply, &body));
         }
@@ -352,7 +356,7 @@ impl StreamTask {
 
     fn flow(&mut self, inbox: &Inbox, kept: &BufferedMessage, now: Now) {
         let message = inbox.message(kept);
-        // The long form has domain and account before the stream.
+        // A v2 subject has the domain and the account hash before the stream.
         let long = natterjack_subject::tokens(message.subject).count() > FLOW_TOKENS;
         if let Some(id) = self.consumer_in(message.subject, if long { 5 } else { 3 }) {
             self.group
@@ -368,7 +372,7 @@ impl StreamTask {
     }
 
     fn pump_all(&mut self, now: Now) {
-        // A long round makes its start time stale.
+        // Refresh the time, which is stale after a long round.
         let now = Now {
             mono_ns: clock::mono(),
             ..now
@@ -429,13 +433,13 @@ impl StreamTask {
         }
     }
 
-    /// Proposes a command; `then` gets the outcome.
+    /// Proposes a command, and passes its outcome to `continuation`.
     pub(super) fn propose(
         &mut self,
         command: natterjack_jetstream::Command,
         then: impl FnOnce(&mut Self, Outcome) + Send + 'static,
     ) {
-        // A follower does not answer; the client repeats its request.
+        // A follower does not respond; the client retries.
         if self.follows {
             return;
         }
@@ -443,7 +447,7 @@ impl StreamTask {
         self.group.propose(command, Some(ticket));
     }
 
-    /// Creates a ticket whose outcome goes to `then`.
+    /// Creates a ticket whose outcome is passed to `continuation`.
     pub(super) fn ticket(&mut self, then: impl FnOnce(&mut Self, Outcome) + Send + 'static) -> Ticket {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;

@@ -1,10 +1,10 @@
-//! Latency histograms of JetStream for `/metrics`: publish to ack, log entries, and delivery. Streams share a histogram
-//! by number of replicas, which keeps their number small.
+//! JetStream's latency histograms for `/metrics`: publish to ack, commit, and delivery. Streams with the same replica
+//! count share a histogram, which bounds the number of series.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Bounds of the histograms: from a fast disk to a consumer that is a minute behind.
+/// Upper bounds of the buckets, from a fast disk to a consumer that is a minute behind.
 pub(crate) const BOUNDS: [Duration; 18] = [
     Duration::from_micros(50),
     Duration::from_micros(100),
@@ -26,13 +26,12 @@ pub(crate) const BOUNDS: [Duration; 18] = [
     Duration::from_secs(60),
 ];
 
-/// Most replicas that a stream has.
+/// Maximum replica count of a stream.
 const REPLICAS_MAX: usize = 5;
 
-/// Counts of each bound, and of everything above the last.
+/// One count per bucket, and one for everything above the last bound.
 type Counts<T> = [T; BOUNDS.len() + 1];
 
-/// Index of the bucket for a duration.
 fn place(took_ns: u64) -> usize {
     BOUNDS.partition_point(|bound| bound.as_nanos() < u128::from(took_ns))
 }
@@ -50,53 +49,54 @@ impl Histogram {
         self.sum_ns.fetch_add(sum_ns, Relaxed);
     }
 
-    /// Counts by bound, and the sum of all times.
+    /// Returns the count of each bucket, and the sum of all durations.
     pub(crate) fn read(&self) -> (Counts<u64>, Duration) {
         let counts = std::array::from_fn(|at| self.counts[at].load(Relaxed));
         (counts, Duration::from_nanos(self.sum_ns.load(Relaxed)))
     }
 }
 
-/// Histograms of all streams, by number of replicas less one.
+/// The histograms of all streams, indexed by replica count minus one.
 #[derive(Debug, Default)]
 pub(crate) struct Timings {
     /// From receiving a message to its ack.
     pub(crate) publish: [Histogram; REPLICAS_MAX],
     /// From proposing an entry with messages to its commit.
     pub(crate) commit: [Histogram; REPLICAS_MAX],
-    /// From a message's time stamp to its first delivery by a consumer.
+    /// From a message's timestamp to its first delivery by a consumer.
     pub(crate) delivery: [Histogram; REPLICAS_MAX],
 }
 
-/// Measures one stream's task. Collects deliveries of the same bucket before it adds them.
+/// Records the latencies of one stream's task. Consecutive deliveries in the same bucket are added to the shared
+/// histogram together.
 #[derive(Debug, Default)]
 pub(super) struct Stopwatch {
     replicas: usize,
-    /// When the round began.
+    /// Wall-clock time at which the round began.
     now_ns: i64,
-    /// When the first message of the round was received; 0 between rounds.
+    /// Monotonic time at which the round's first message arrived; 0 between rounds.
     pub(super) received_ns: u64,
-    /// Bucket of the collected deliveries.
+    /// Bucket of the deliveries that have not been added yet.
     place: usize,
     count: u64,
     sum_ns: u64,
 }
 
 impl Stopwatch {
-    /// A round begins.
+    /// Starts a round.
     pub(super) fn begin(&mut self, replicas: i64, now_ns: i64, received_ns: u64) {
         let most = REPLICAS_MAX - 1;
         self.replicas = usize::try_from(replicas - 1).unwrap_or(0).min(most);
         (self.now_ns, self.received_ns) = (now_ns, received_ns);
     }
 
-    /// A round ends.
+    /// Ends a round.
     pub(super) fn end(&mut self, into: &Timings) {
         self.received_ns = 0;
         self.settle(into);
     }
 
-    /// Counts a durable entry and its acks.
+    /// Records a committed entry and its publish acks.
     pub(super) fn stored(&self, into: &Timings, stored: &natterjack_jetstream::Stored, now_ns: u64) {
         let took = now_ns.saturating_sub(stored.proposed_ns);
         into.commit[self.replicas].add(place(took), 1, took);
@@ -107,7 +107,7 @@ impl Stopwatch {
         }
     }
 
-    /// Counts the first delivery of a message by a consumer.
+    /// Records the first delivery of a message by a consumer.
     pub(super) fn sent(&mut self, into: &Timings, ts_ns: i64) {
         let took = u64::try_from(self.now_ns.saturating_sub(ts_ns)).unwrap_or(0);
         let place = place(took);

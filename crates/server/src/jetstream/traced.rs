@@ -1,5 +1,5 @@
-//! Traced messages in streams: the stream's task adds its decision to the trace. Never stores a trace-only message, nor
-//! an active trace destination.
+//! Message tracing for streams: the stream's task adds its verdict to the trace. A trace-only message is never stored,
+//! and a stored message has its trace destination header disabled.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::router::trace::{StreamEntry, disabled_in_place};
 
-/// The error of a duplicate in traces.
+/// The error text for a duplicate message in a trace.
 const DUPLICATE: &str = "msgid is duplicate";
 
 /// A copy of a traced message for the stream's task.
@@ -27,7 +27,7 @@ struct Copied {
     is_dry_run: bool,
 }
 
-/// Hands a traced message to `stream`.
+/// Queues a traced message for the task of `stream`.
 pub(super) fn take(stream: &Arc<Stream>, message: &Routed<'_>, lane: &mut Lane) -> bool {
     stream.hold_publisher(lane);
     if stream.sheds_message(message) {
@@ -82,8 +82,8 @@ fn publish(task: &mut StreamTask, copied: &Copied, entry: StreamEntry) {
     }
 }
 
-/// The text of `error` in the trace of a message with the headers `block`. For some errors nats-server has another one
-/// than in the publish acknowledgement.
+/// The text of `error` in the trace of a message with the header `block`. For some errors nats-server's text differs
+/// from that in the publish ack.
 fn error_text(error: &ApiError, block: &[u8]) -> String {
     let header = |name| Headers::new(block).get(name);
     let actual = error

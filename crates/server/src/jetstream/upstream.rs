@@ -1,5 +1,6 @@
-//! Copies from origins of mirrors and sources. One task for each carries requests to the origin and pages back. Decides
-//! nothing.
+//! Runs one copy task for each origin of a mirror or source. The task reads pages directly from a local origin with
+//! limits retention, and uses a [`SourceTask`] for any other origin. The stream's state machine decides what to
+//! request.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,23 +19,22 @@ use crate::spawn::aside;
 
 /// Number of filters from which reading a page may take milliseconds.
 const LONG_FILTERS_MIN: usize = 100;
-/// Interval at which a silent origin is asked again, to notice its end.
+/// Interval at which an idle origin is read again, to notice its deletion.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Whether an origin is a stream of this account: it names no other domain or API prefix, or only the server's own
-/// domain.
+/// Whether an origin is a stream of this account: it has no external API prefix, or that of the server's own domain.
 pub(super) fn is_local(source: &StreamSource, account: &JsAccount) -> bool {
     let domain = &account.jetstream.host.options().jetstream.domain;
     let external = source.external.as_ref();
     external.is_none_or(|external| is_own_api(&external.api, domain))
 }
 
-/// Whether `source` is read directly, which needs an origin that keeps messages regardless of consumers.
+/// Whether `source` can be read without a consumer. The origin must retain messages regardless of consumers.
 fn is_read(source: &StreamSource, origin: &Stream) -> bool {
     source.consumer.is_none() && origin.config().retention == Retention::Limits
 }
 
-/// Whether only other servers have the stream `name` of this account, so that it is copied by messages.
+/// Whether the stream `name` exists in this cluster but has no local replica, so that it is copied through a consumer.
 fn is_elsewhere(name: &str, account: &JsAccount) -> bool {
     let group = account.jetstream.group();
     let of = &account.account.name;
@@ -42,12 +42,12 @@ fn is_elsewhere(name: &str, account: &JsAccount) -> bool {
         && group.is_some_and(|group| group.read(|registry| registry.stream(of, name).is_some()))
 }
 
-/// Whether the stream `name` may only be in a cluster that keeps a list of its own: its API is asked by way of the system account.
+/// Whether the stream `name` can only be in a foreign cluster, whose API is reached through the system account.
 fn is_abroad(name: &str, account: &JsAccount) -> bool {
     account.stream(name).is_none() && !is_elsewhere(name, account) && account.jetstream.host.has_other_lists()
 }
 
-/// Request that deletes the durable consumer for `source`, if it has one.
+/// The request that deletes the durable consumer of `source`, if it has one.
 fn made_for(
     source: &StreamSource,
     is_mirror: bool,
@@ -69,13 +69,13 @@ fn made_for(
     Some(ApiCall { request, is_abroad })
 }
 
-/// Origins of `config`, and whether each is mirrored.
+/// The origins of `config`, each with whether it is mirrored.
 fn origins(config: &StreamConfig) -> impl Iterator<Item = (&StreamSource, bool)> {
     let mirror = config.mirror.iter().map(|origin| (origin, true));
     mirror.chain(config.sources.iter().map(|origin| (origin, false)))
 }
 
-/// Deletes a consumer that a stream no longer copies with, unless another source uses it.
+/// Deletes an origin's consumer that the stream has stopped using, unless another of its sources uses it.
 fn stopped(stream: &Stream, account: &JsAccount, call: &ApiCall) {
     let config = stream.config();
     let mut used =
@@ -85,7 +85,7 @@ fn stopped(stream: &Stream, account: &JsAccount, call: &ApiCall) {
     }
 }
 
-/// Deletes the consumers of a deleted stream at its origins.
+/// Deletes the consumers that a deleted stream had on its origins.
 pub(super) fn forget(stream: &Stream, account: &JsAccount) {
     let config = stream.config();
     for (source, is_mirror) in origins(&config) {
@@ -95,7 +95,7 @@ pub(super) fn forget(stream: &Stream, account: &JsAccount) {
     }
 }
 
-/// Starts missing tasks for the origins of `stream`.
+/// Starts a copy task for each origin of `stream` that has none, if this server leads the stream.
 pub(super) fn follow(stream: &Arc<Stream>, account: &JsAccount) {
     if !stream.serves() {
         return;
@@ -138,7 +138,7 @@ async fn run(stream: Arc<Stream>, account: Arc<JsAccount>, key: String) {
                     stopped(&stream, &account, before);
                 }
                 stream.following.lock().remove(&key);
-                // The origin may have been configured again meanwhile.
+                // The origin may have been added to the config again meanwhile.
                 follow(&stream, &account);
                 break;
             }
@@ -147,7 +147,8 @@ async fn run(stream: Arc<Stream>, account: Arc<JsAccount>, key: String) {
     }
 }
 
-/// Sends one request and stores its page; `None` when the copying stream has ended.
+/// Copies one page from a local origin, or runs a consumer until it stops. Returns `None` if the local stream has
+/// ended.
 async fn read(stream: &Stream, account: &JsAccount, key: &str, ask: Ask) -> Option<()> {
     let is_local = is_local(&ask.source, account);
     let is_abroad = is_local && is_abroad(&ask.source.name, account);
@@ -172,7 +173,7 @@ async fn read(stream: &Stream, account: &JsAccount, key: &str, ask: Ask) -> Opti
     let key = key.to_owned();
     let mut woken = pin!(origin.waiting_mirrors.notified());
     woken.as_mut().enable();
-    // Many filters or transforms make a page slow, at the origin and here.
+    // Many filters or transforms make a page slow to read and to store.
     let is_long = ask.filters.filters().len() >= LONG_FILTERS_MIN;
     let read = move |task: &mut StreamTask| aside(is_long, || task.group.read_page(&ask));
     let Some(page) = origin.ask(read).await else {

@@ -1,5 +1,5 @@
-//! State of consumers outside the stream's state machine: their names for routing, interest in deliver subjects,
-//! advisories.
+//! Keeps the state outside the stream's state machine in sync with its consumers: the routing table of consumer names,
+//! the interest in deliver subjects, and the advisories.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ use super::stream_task::StreamTask;
 use crate::clock;
 
 impl StreamTask {
-    /// Updates that state after consumers were created, updated or deleted.
+    /// Processes the consumers that were created, updated, deleted or moved since the last call.
     pub(super) fn settle_consumers(&mut self) {
         let mut is_changed = false;
         for changed in self.group.consumers().take_changed() {
@@ -44,7 +44,7 @@ impl StreamTask {
         }
     }
 
-    /// Sets up that state for all consumers when this server begins to serve them.
+    /// Rebuilds the routing and interest state of all consumers, at the start and when this server becomes the leader.
     pub(super) fn know_consumers(&mut self) {
         let _known = self.group.consumers().take_changed();
         let _moved = self.group.consumers().take_moved();
@@ -69,7 +69,7 @@ impl StreamTask {
         }
     }
 
-    /// Publishes a consumer's name for routing.
+    /// Adds or updates a consumer in the routing table that the stream's subscriptions read.
     pub(super) fn name(&mut self, id: u32) {
         let consumers = self.group.consumers();
         if let (Some(consumer), Some(config)) = (consumers.get(id), consumers.config(id)) {
@@ -107,7 +107,7 @@ impl StreamTask {
         self.wire.advisory(subject.as_bytes(), &json);
     }
 
-    /// Watches the deliver subject of a consumer, if it has one.
+    /// Watches the interest in the deliver subject of a locally served push consumer, and drops any earlier watch.
     pub(super) fn watch(&mut self, id: u32) {
         let key = self.key(id);
         let account = Arc::clone(&self.wire.lane.account);
@@ -132,7 +132,7 @@ impl StreamTask {
         self.look(id, clock::now());
     }
 
-    /// Checks the interest in a consumer's deliver subject.
+    /// Passes the current interest in a consumer's deliver subject to the consumer.
     pub(super) fn look(&mut self, id: u32, now: Now) {
         let Some(config) = self.group.consumers().config(id) else {
             return;

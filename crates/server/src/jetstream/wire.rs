@@ -1,4 +1,5 @@
-//! Sends deliveries, answers and advisories of a stream as messages. Decides nothing.
+//! Publishes JetStream's output in an account: deliveries, responses and advisories. Implements the [`Effects`] of the
+//! stream's state machine.
 
 use std::sync::Arc;
 
@@ -16,19 +17,20 @@ use crate::router::lane::Lane;
 use crate::router::message::Routed;
 use crate::{clock, log};
 
-/// Most deliver subjects that wait for a gate. With that many, all consumers of the stream wait.
+/// Number of blocked deliver subjects at which all consumers of the stream pause.
 const HELD_MAX: usize = 64;
 
-/// Sends a stream's messages.
+/// Publishes the messages of one task in one account.
 #[derive(Debug)]
 pub(super) struct Wire {
     pub(super) host: Arc<dyn Host>,
     pub(super) lane: Lane,
     body: Vec<u8>,
-    /// Subjects whose last delivery found a gate full, with that gate.
+    /// Deliver subjects whose last delivery ran into backpressure, with that backpressure.
     held: Vec<(Box<[u8]>, Arc<Gate>)>,
     pub(super) stopwatch: Stopwatch,
-    /// Pulls of consumers that left this server, for their successors; `None` where there cannot be any.
+    /// Pulls of consumers that have left this server, to be offered to their successors. `None` if there can be no
+    /// successor.
     pub(super) moved_pulls: Option<Vec<(u32, WaitingPulls)>>,
 }
 
@@ -44,12 +46,12 @@ impl Wire {
         }
     }
 
-    /// Creates a second `Wire` for the same account, for use by another task.
+    /// Creates a second `Outbox` for the same account, for use by another task.
     pub(super) fn sibling(&self) -> Self {
         Self::new(&self.host, &self.lane.account)
     }
 
-    /// Sends a request, `headers` with its body, that names the account it is for: clusters with a list of their own get it too.
+    /// Sends a request on behalf of the account that `headers` name. Such requests also reach foreign clusters.
     pub(super) fn ask_on_behalf(&mut self, subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
         let body = [headers, payload].concat();
         self.lane.route_once(&Routed {
@@ -62,12 +64,12 @@ impl Wire {
         });
     }
 
-    /// Sends a JSON response of the API.
+    /// Sends a JSON response to an API request.
     pub(super) fn answer(&mut self, reply: &[u8], json: &[u8]) {
         self.respond(reply, None, &[], json);
     }
 
-    /// Sends a response of the API to `to`, if the request had a reply subject.
+    /// Sends an API response with its own reply subject and headers. Does nothing if `to` is empty.
     pub(super) fn respond(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], json: &[u8]) {
         if to.is_empty() {
             return;
@@ -85,7 +87,7 @@ impl Wire {
     }
 }
 
-/// Appends header lines to stored headers; makes a new block if none were stored.
+/// Appends header lines to the stored header block, or creates a block if there is none.
 fn join_headers(stored: &[u8], extra: &[u8], out: &mut Vec<u8>) {
     match stored.strip_suffix(b"\r\n") {
         Some(open) => out.extend_from_slice(open),
@@ -123,7 +125,7 @@ impl Effects for Wire {
         }
         let bytes = message.body.len();
         let earlier = self.lane.gate.take();
-        // The deliver group decides about interest; but as with any publish, all subscribers get the message.
+        // The deliver group determines interest, but as with any publish, all subscribers receive the message.
         let taken = self.lane.route_to(delivery.to, None, &message);
         self.body = body;
         let gate = std::mem::replace(&mut self.lane.gate, earlier);
@@ -145,7 +147,7 @@ impl Effects for Wire {
 
     fn send(&mut self, to: &[u8], reply: Option<&[u8]>, headers: &[u8], payload: &[u8]) -> Handed {
         if to.is_empty() {
-            // No subscriber.
+            // An empty subject has no subscribers.
             return Handed::NoInterest;
         }
         let mut body = std::mem::take(&mut self.body);

@@ -1,5 +1,5 @@
-//! Backups of nats-server before 2.15, which are the stream's files in a compressed tar file. Converts them to the archive format
-//! of 2.15, so that a restore reads only that.
+//! Converts backups from nats-server before 2.15, which are compressed tar files of the stream's directory, to the
+//! archive format of 2.15. The restore code then needs to read only that format.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ use super::{folder, messages};
 use crate::clock;
 
 const TAR_BLOCK_BYTES: usize = 512;
-/// Offset of the magic in a tar header.
+/// Offset of the magic string in a tar header.
 const MAGIC_AT: usize = 257;
 const MAGIC: &[u8] = b"ustar";
 /// Limit for the headers of one file, which the tar reader keeps in memory.
@@ -26,7 +26,7 @@ const FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Disk space that a file and its folder may take beyond the content.
 const FILE_OVERHEAD_BYTES: u64 = 8 * 1024;
 
-/// A reader that ends when its allowance is used up.
+/// A reader that reports end of file once its allowance of bytes is used up.
 struct Limited<'a, R>(R, &'a Cell<u64>);
 
 impl<R: Read> Read for Limited<'_, R> {
@@ -47,26 +47,26 @@ fn is_tar(path: &Path) -> bool {
     read.is_ok() && !header.starts_with(b"NATSARC") && header[MAGIC_AT..].starts_with(MAGIC)
 }
 
-/// Replaces the backup in `path` by an archive, if it is a tar file. The names of temporary files begin with that of `path`.
+/// Replaces the backup in `path` with an archive if it is a tar file. Temporary files have `path` as their name prefix.
 pub(crate) fn convert(path: &Path) -> Result<(), String> {
     if !is_tar(path) {
         return Ok(());
     }
     let scratch = path.with_extension("files");
     let (files, archive) = (scratch.join("stream"), scratch.join("archive"));
-    // The files, the archive and the restored stream each need about the same space.
+    // The extracted files, the archive and the restored stream each need about the same space.
     let budget = path.parent().and_then(|store| OsDisk.free_bytes(store));
     let converted = decompressed(path)
         .and_then(|tar| extract(tar, &files, budget.map_or(u64::MAX, |free| free / 2)))
         .map_err(|error| format!("error processing backup: {error}"))
         .and_then(|()| pack(&files, &archive))
         .and_then(|()| fs::rename(&archive, path).map_err(|error| error.to_string()));
-    // The next start removes what is left.
+    // The next start removes any leftovers.
     let _left = fs::remove_dir_all(&scratch);
     converted
 }
 
-/// Writes the regular files of `tar` into `folder`, up to `budget` bytes.
+/// Extracts the regular files of `tar` into `folder`, up to `budget` bytes.
 fn extract(tar: impl Read, folder: &Path, mut budget: u64) -> io::Result<()> {
     fs::create_dir_all(folder.join("msgs"))?;
     let allowance = Cell::new(HEADER_BYTES_MAX);
@@ -89,11 +89,12 @@ fn extract(tar: impl Read, folder: &Path, mut budget: u64) -> io::Result<()> {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
-    // Two empty blocks end a tar file. The reader stops at the first, or silently where the file was cut between two entries.
+    // Two empty blocks end a tar file. The reader stops at the first, but also stops silently if the file is truncated
+    // between two entries, so check for the second.
     tar.into_inner().read_exact(&mut [0; TAR_BLOCK_BYTES])
 }
 
-/// Writes the stream in `files` as an archive. Any damage refuses the backup, since a restore cannot report what it left out.
+/// Writes the stream in `files` as an archive. Fails on any damage, since a restore cannot report what it skipped.
 fn pack(files: &Path, archive: &Path) -> Result<(), String> {
     let meta = fs::read(files.join("meta.inf")).map_err(|error| format!("meta.inf: {error}"))?;
     let stream = StreamMeta::read(&meta)?.config.name;
@@ -145,7 +146,8 @@ mod tests {
 
     use super::*;
 
-    /// A tar file with one entry of ten bytes. The name is set directly, since the library refuses to write bad ones.
+    /// A tar file with one entry of ten bytes. The name is set directly, since the library refuses to write invalid
+    /// names.
     fn tar(name: &str, kind: EntryType) -> Vec<u8> {
         let mut header = Header::new_ustar();
         header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());

@@ -1,4 +1,4 @@
-//! Chooses among the copies that the stores of a nats-server cluster have of each stream and consumer.
+//! Chooses the best copy of each stream and consumer from the stores of a nats-server cluster.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,11 +13,11 @@ use crate::run::err;
 #[derive(Debug)]
 pub(super) struct Chosen {
     pub(super) best: Found,
-    /// The other copies of the same stream, for their consumers.
+    /// The other copies of the stream, whose consumers may be further ahead.
     pub(super) others: Vec<Found>,
 }
 
-/// The extent of one copy.
+/// What the ranking needs to know about one copy.
 #[derive(Debug, Clone, Copy, Default)]
 struct Extent {
     created_ns: i64,
@@ -28,7 +28,7 @@ struct Extent {
 }
 
 impl Extent {
-    /// Reads the whole copy, and checks every message.
+    /// Reads the whole copy, and verifies every message.
     fn read(copy: &Found) -> Result<Self, String> {
         let meta = copy.meta.as_ref().map_err(Clone::clone)?;
         let read = messages::read(&copy.folder, &meta.config.name, &copy.keys, &mut |_| Ok(()))?;
@@ -41,8 +41,8 @@ impl Extent {
         })
     }
 
-    /// Whether the stream was deleted and created again as `other` while this copy's server was offline. Creation times alone
-    /// do not tell, since replicas may have their own.
+    /// Whether the stream was deleted and recreated as `other` while this copy's server was offline. Creation times
+    /// alone do not show that, since each replica may have its own.
     const fn is_replaced_by(&self, other: &Self) -> bool {
         self.last_ts_ns > 0
             && other.created_ns > self.last_ts_ns
@@ -51,7 +51,8 @@ impl Extent {
     }
 }
 
-/// Positions of the copies of the current stream, the most complete first. Unreadable ones are `None`, and come last.
+/// Returns the indexes of the copies of the current stream, most complete first. Unreadable copies are `None` and come
+/// last.
 fn rank(extents: &[Option<Extent>]) -> Vec<usize> {
     let is_replaced = |copy: Extent| extents.iter().flatten().any(|other| copy.is_replaced_by(other));
     let mut order: Vec<usize> = (0..extents.len())
@@ -108,7 +109,7 @@ pub(super) fn choose(found: Vec<Found>, report: &mut Report) -> Vec<Chosen> {
     streams.into_iter().filter_map(chosen).collect()
 }
 
-/// Keeps the furthest state of each consumer. Deliveries come first, since their number only grows.
+/// Keeps only the most advanced state of each consumer. The delivery count is compared first, since it only grows.
 pub(super) fn keep_furthest(consumers: &mut Vec<(ConsumerMeta, ConsumerState)>) {
     consumers.sort_by_key(|(meta, state)| {
         let progress = (

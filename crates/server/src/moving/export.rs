@@ -1,4 +1,5 @@
-//! `export`: writes the streams of our store as nats-server's files. It makes its indexes itself when it starts.
+//! The `export` command: writes the streams of a Natterjack store in nats-server's file format. nats-server builds its
+//! indexes when it starts.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -16,11 +17,10 @@ use crate::jetstream::JetStream;
 use crate::jetstream::moved::StoredStream;
 use crate::jetstream::stored_replicas::StoredReplicas;
 
-/// Sizes of blocks: nats-server frees the disk by whole ones.
+/// Bounds of the block size. nats-server frees disk space in whole blocks.
 const BLOCK_MIN: usize = 32_000;
 const BLOCK_MAX: usize = 8 << 20;
 
-/// Runs the command.
 pub(super) async fn run(order: &Order, options: Options) -> Result<Report, String> {
     let from = store_dir(&order.from);
     let meta = listed(&from, &options)?;
@@ -58,7 +58,7 @@ pub(super) async fn run(order: &Order, options: Options) -> Result<Report, Strin
     Ok(export.end())
 }
 
-/// Refuses to write over any of `streams`, given by account and name.
+/// Fails if any of `streams`, given by account and name, exists in `to`.
 fn check_free<'a>(to: &Path, mut streams: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(), String> {
     let taken = streams.find_map(|(account, name)| {
         let folder = place(to, account, name);
@@ -72,7 +72,7 @@ fn check_free<'a>(to: &Path, mut streams: impl Iterator<Item = (&'a str, &'a str
     })
 }
 
-/// Streams written so far.
+/// An export in progress.
 struct Export<'a> {
     to: &'a Path,
     streams: u64,
@@ -90,12 +90,13 @@ impl<'a> Export<'a> {
         }
     }
 
-    /// Writes all streams of a server alone.
+    /// Writes all standalone streams.
     async fn write_all(&mut self, jetstream: &JetStream) {
         for account in jetstream.accounts() {
             let name = account.account.name.to_string();
             for kept in account.kept().await {
-                // A stream that was becoming a replica when the server stopped is written already.
+                // A stream that was being imported into a cluster when the server stopped has been written as a replica
+                // already.
                 if !place(self.to, &name, &kept.meta.config.name).exists() {
                     self.write(&name, kept, "").await;
                 }
@@ -103,7 +104,7 @@ impl<'a> Export<'a> {
         }
     }
 
-    /// Writes the replicas in the store of a cluster's member, and says what other members may have beyond them.
+    /// Writes the replicas in a cluster member's store, and reports what only other members may have.
     async fn write_replicas(&mut self, from: &Path, options: Options) -> Result<(), String> {
         let server = server(from, options, Vec::new())?;
         let jetstream = spawn_blocking(move || JetStream::open(server)).await;
@@ -165,7 +166,7 @@ impl<'a> Export<'a> {
         Ok(())
     }
 
-    /// Writes a stream, and a line about it that ends in `more`; `false` when it is left out.
+    /// Writes a stream, and a report line that ends in `suffix`. Returns `false` if the stream was skipped.
     async fn write(&mut self, account: &str, kept: StoredStream, more: &str) -> bool {
         let folder = place(self.to, account, &kept.meta.config.name);
         let title = title(account, &kept.meta.config.name);
@@ -200,7 +201,7 @@ fn place(root: &Path, account: &str, stream: &str) -> std::path::PathBuf {
     root.join(account).join("streams").join(stream)
 }
 
-/// Facts about a stream that was written.
+/// The result of writing one stream.
 #[derive(Debug, Default)]
 struct Written {
     messages: u64,
@@ -218,7 +219,7 @@ fn put_meta(folder: &Path, sums: &Sums, content: &[u8]) -> io::Result<()> {
     put(&folder.join("meta.inf"), content)
 }
 
-/// Writes a stream; its configuration comes last, without which nats-server does not look at the rest.
+/// Writes a stream. The config comes last, since nats-server ignores a stream directory without it.
 fn write(folder: &Path, kept: &StoredStream) -> io::Result<Written> {
     fs::create_dir_all(folder.join("msgs"))?;
     fs::create_dir_all(folder.join("obs"))?;
@@ -237,7 +238,7 @@ fn write(folder: &Path, kept: &StoredStream) -> io::Result<Written> {
     Ok(written)
 }
 
-/// Blocks of a stream that is being written.
+/// Writes the message blocks of a stream.
 struct Blocks<'a> {
     folder: &'a Path,
     stream: &'a str,
@@ -260,7 +261,7 @@ impl Blocks<'_> {
         Ok(())
     }
 
-    /// Adds a message; `false` when nats-server has no place for it.
+    /// Adds a message. Returns `false` if it is too large for nats-server's format.
     fn add(&mut self, message: &Message<'_>) -> io::Result<bool> {
         let bytes = message.subject.len() + message.headers.len() + message.payload.len();
         if self.block.len() + bytes > self.size {
@@ -317,7 +318,7 @@ fn write_messages(folder: &Path, kept: &StoredStream) -> io::Result<Written> {
         });
     done?;
     if kept.state.last_seq > last {
-        // A stream that starts at a later sequence has no last time yet, which nats-server stores as 0.
+        // An empty stream that starts at a later sequence has no last timestamp, which nats-server stores as 0.
         let ts_ns = kept.state.last_ts.0.max(0);
         blocks.block.add_erased(kept.state.last_seq, ts_ns);
     }

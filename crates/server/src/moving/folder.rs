@@ -1,4 +1,4 @@
-//! The store folder of nats-server: which streams and consumers are there. Changes nothing in it.
+//! Reads the streams and consumers in a nats-server store directory, without changing it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -12,27 +12,25 @@ use natterjack_jetstream::filestore::{
     ConsumerMeta, ConsumerState, FileKey, Keys, SourcesState, StreamMeta, Sums,
 };
 
-/// A stream in the folder.
+/// A stream's directory in the store.
 #[derive(Debug)]
 pub(super) struct Found {
-    /// Its account.
     pub(super) account: String,
-    /// Its files.
     pub(super) folder: PathBuf,
-    /// Keys that may be needed for them.
+    /// The account's keys, in case the files are encrypted.
     pub(super) keys: Keys,
-    /// Its configuration, or why that cannot be read.
+    /// The stream's config, or why it cannot be read.
     pub(super) meta: Result<StreamMeta, String>,
 }
 
 impl Found {
-    /// Name of the stream.
+    /// The stream's name.
     pub(super) fn name(&self) -> String {
         name(&self.folder)
     }
 }
 
-/// Keys of `account`, as the configuration has them.
+/// The encryption keys of `account`, from the configuration.
 fn keys(options: &Options, account: &str) -> Keys {
     let js = &options.jetstream;
     let secrets = js.key.iter().chain(&js.previous_key).map(Secret::expose);
@@ -40,7 +38,7 @@ fn keys(options: &Options, account: &str) -> Keys {
     Keys::new(account, &secrets)
 }
 
-/// Folders in `dir`, in the order of their names.
+/// The subdirectories of `dir`, sorted by name.
 fn folders(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut folders: Vec<PathBuf> = entries
@@ -56,7 +54,8 @@ fn name(path: &Path) -> String {
     name.unwrap_or_default().into_owned()
 }
 
-/// The key of what `file` belongs to, called `name`; `None` where nothing is encrypted.
+/// Decrypts the key `file` of the stream, consumer or block `name`. Returns `None` if there is no such file, and so no
+/// encryption.
 pub(super) fn key(keys: &Keys, file: &Path, name: &str) -> Result<Option<FileKey>, String> {
     let file = match fs::read(file) {
         Ok(file) => file,
@@ -68,10 +67,10 @@ pub(super) fn key(keys: &Keys, file: &Path, name: &str) -> Result<Option<FileKey
     key.map(Some).ok_or_else(|| why.into())
 }
 
-/// A configuration, and the key of what stands beside it.
+/// The content of a `meta.inf`, and the key for the files next to it.
 type Checked = (Vec<u8>, Option<FileKey>);
 
-/// Reads `meta.inf` of `folder`, whose checksum must be right. `called` is the name that its key is for.
+/// Reads, verifies and decrypts the `meta.inf` in `folder`. `key_name` is the name that its key was derived for.
 fn checked(folder: &Path, sums: &Sums, keys: &Keys, called: &str) -> Result<Checked, String> {
     let read = |name: &str| fs::read(folder.join(name)).map_err(|error| format!("{name}: {error}"));
     let (file, sum) = (read("meta.inf")?, read("meta.sum")?);
@@ -87,18 +86,18 @@ fn checked(folder: &Path, sums: &Sums, keys: &Keys, called: &str) -> Result<Chec
     }
 }
 
-/// The folder with accounts in `dir`: the directory itself, or JetStream's place in it.
+/// The directory that holds the accounts: `dir` itself, or its `jetstream` subdirectory.
 pub(super) fn root(dir: &str) -> PathBuf {
     let below = Path::new(dir).join("jetstream");
     if below.is_dir() { below } else { dir.into() }
 }
 
-/// Whether `root` has the raft logs of a cluster's server.
+/// Whether `root` has the raft logs of a clustered server.
 pub(super) fn is_of_cluster(root: &Path) -> bool {
     folders(root).iter().any(|account| account.join("_js_").is_dir())
 }
 
-/// All streams under `root`, with the keys of `options` where they are encrypted.
+/// Finds all streams under `root`, and decrypts them with the keys in `options` where necessary.
 pub(super) fn streams(root: &Path, options: &Options) -> Vec<Found> {
     let mut found = Vec::new();
     for account in folders(root) {
@@ -122,7 +121,7 @@ pub(super) fn streams(root: &Path, options: &Options) -> Vec<Found> {
     found
 }
 
-/// Consumers of `stream` in `folder`, and by name the faults of those that cannot be read.
+/// Returns the consumers of `stream` in `folder`, and the errors of the unreadable ones by name.
 pub(super) fn consumers(
     folder: &Path,
     stream: &str,
@@ -140,7 +139,7 @@ pub(super) fn consumers(
                 continue;
             }
         };
-        // An unused consumer may have no file.
+        // An unused consumer may have no state file.
         let state = match fs::read(folder.join("o.dat")) {
             Ok(file) if !file.is_empty() => match key {
                 Some(key) => key.open(&file).and_then(|file| ConsumerState::read(&file)),
@@ -157,7 +156,8 @@ pub(super) fn consumers(
     (consumers, damage)
 }
 
-/// Positions of the stream in `folder` in its sources. Only a stream with sources has the file, and not after every crash.
+/// Reads a stream's positions in its sources. The file exists only for a stream with sources, and may be missing after
+/// a crash.
 pub(super) fn sources(folder: &Path) -> Result<SourcesState, String> {
     match fs::read(folder.join("sources.db")) {
         Ok(file) => SourcesState::read(&file).ok_or_else(|| "sources.db is damaged".to_owned()),
@@ -166,7 +166,7 @@ pub(super) fn sources(folder: &Path) -> Result<SourcesState, String> {
     }
 }
 
-/// Numbers of the blocks in `folder`, in order.
+/// The numbers of the message blocks in `folder`, in ascending order.
 pub(super) fn blocks(folder: &Path) -> io::Result<Vec<u32>> {
     let mut blocks = Vec::new();
     for entry in fs::read_dir(folder.join("msgs"))? {
@@ -178,7 +178,7 @@ pub(super) fn blocks(folder: &Path) -> io::Result<Vec<u32>> {
     Ok(blocks)
 }
 
-/// Sizes and times of all files under `dir`: they are others once a server has written there.
+/// Sizes and modification times of all files under `dir`, to detect that a server has written there.
 pub(super) fn fingerprint(dir: &Path) -> Vec<(PathBuf, u64, Option<SystemTime>)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
@@ -192,7 +192,7 @@ pub(super) fn fingerprint(dir: &Path) -> Vec<(PathBuf, u64, Option<SystemTime>)>
     files
 }
 
-/// The process that has a file under `dir` open, as far as this one may see.
+/// The id of another process that has a file under `dir` open, as far as `/proc` shows.
 pub(super) fn user(dir: &Path) -> Option<u32> {
     let dir = dir.canonicalize().ok()?;
     let processes = fs::read_dir("/proc").ok()?.flatten();

@@ -1,4 +1,5 @@
-//! `import`: takes the streams of a stopped nats-server, or of a whole cluster, into our store. Either all names are free there, or nothing is done.
+//! The `import` command: copies the streams of a stopped nats-server, or of a whole cluster, into a Natterjack store.
+//! If any stream conflicts with an existing one, nothing is imported.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,10 +18,8 @@ use crate::jetstream::moved::Part;
 use crate::jetstream::{JetStream, JsAccount};
 use crate::run::err;
 
-/// Blocks that are read ahead.
 const AHEAD: usize = 2;
 
-/// Runs the command.
 pub(super) async fn run(order: &Order, options: Options) -> Result<Report, String> {
     let roots: Vec<PathBuf> = [&order.from]
         .into_iter()
@@ -30,7 +29,7 @@ pub(super) async fn run(order: &Order, options: Options) -> Result<Report, Strin
     let (mut found, mut accounts, mut folders) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for root in &roots {
         let streams = folder::streams(root, &options);
-        // A server of a cluster may have no replica, but a mistyped path must not go unnoticed.
+        // A cluster member may have no replicas, but a mistyped path must not go unnoticed.
         if streams.is_empty() && (roots.len() == 1 || !folder::is_of_cluster(root)) {
             return Err(format!("{} has no streams of nats-server", root.display()));
         }
@@ -69,16 +68,16 @@ pub(super) async fn run(order: &Order, options: Options) -> Result<Report, Strin
     Ok(report)
 }
 
-/// A stream that can be taken in.
+/// A validated stream that is ready to be imported.
 struct Ready {
     account: Arc<JsAccount>,
     title: String,
     folder: PathBuf,
     keys: Keys,
     meta: StreamMeta,
-    /// Replicas it had in a cluster.
+    /// The stream's original replica count.
     replicas: i64,
-    /// Its copies in other stores.
+    /// The stream's copies in the other stores.
     others: Vec<Found>,
 }
 
@@ -127,7 +126,7 @@ async fn take_all(jetstream: &JetStream, found: Vec<Found>, is_cluster: bool) ->
     for (at, mut stream) in (1..).zip(ready) {
         if is_cluster {
             err(&format!("Importing {} ({at} of {count})", stream.title));
-            // The cluster adds the other replicas once it runs.
+            // The cluster creates the other replicas once it runs.
             stream.meta.config.num_replicas = stream.replicas.max(1);
         }
         if let Some(taken) = take(stream, &mut report).await {
@@ -143,7 +142,7 @@ async fn take_all(jetstream: &JetStream, found: Vec<Found>, is_cluster: bool) ->
     Ok(report)
 }
 
-/// Reads the files of a stream, and hands over its messages and consumers.
+/// Reads the files of a stream, and sends its messages and consumers to `items`.
 fn read(
     folder: &Path,
     config: &StreamConfig,
@@ -185,7 +184,7 @@ fn read(
     Ok((read, number))
 }
 
-/// Takes a stream in. Gives the number of its messages.
+/// Imports one stream, and returns its number of messages.
 async fn take(stream: Ready, report: &mut Report) -> Option<u64> {
     let (sender, receiver) = mpsc::channel(AHEAD);
     let (folder, config) = (stream.folder, stream.meta.config.clone());

@@ -1,4 +1,5 @@
-//! Messages of a stream in nats-server's store folder, block by block. Reads only; leaves damaged ones out, and names them.
+//! Reads the messages of a stream from a nats-server store directory, block by block. Skips and reports damaged
+//! messages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,23 +10,22 @@ use natterjack_subject::is_valid_literal;
 
 use super::folder;
 
-/// Ranges of damaged messages that are named one by one.
+/// Maximum number of damaged sequence ranges that are reported individually.
 const NAMED_MAX: usize = 100;
 
-/// Facts about a stream whose messages were read.
+/// The result of reading a stream's messages.
 #[derive(Debug, Default)]
 pub(super) struct Read {
-    /// Number of messages.
     pub(super) messages: u64,
-    /// Last sequence that was given.
+    /// The stream's last sequence.
     pub(super) last_seq: u64,
-    /// When the last message was stored, nanoseconds since 1970.
+    /// Timestamp of the last message, nanoseconds since 1970.
     pub(super) last_ts_ns: i64,
-    /// Everything that is damaged, in words.
+    /// Descriptions of all damage found.
     pub(super) damage: Vec<String>,
 }
 
-/// Blocks of a stream.
+/// Reads the message blocks of a stream.
 struct Blocks<'a> {
     stream: &'a str,
     folder: PathBuf,
@@ -43,7 +43,7 @@ impl Blocks<'_> {
         Block::open(self.stream, number, file).map_err(|error| error.to_string())
     }
 
-    /// Reads a block; says so when that cannot be.
+    /// Reads a block, or records it as damaged.
     fn open(&mut self, number: u32) -> Option<Block> {
         let name = format!("{number}.blk");
         let block = self.read(number, &name);
@@ -81,10 +81,11 @@ fn lost(ranges: &[(u64, u64)], damage: &mut Vec<String>) {
     }
 }
 
-/// Reads the messages of the stream in `folder`, with `keys` where they are encrypted, and gives those of each block to `each`.
+/// Reads the messages of the stream in `folder`, decrypting them with `keys` where necessary. Passes those of each
+/// block to `on_block`.
 ///
 /// # Errors
-/// When the folder cannot be read, or `each` wants no more.
+/// The folder cannot be read, or `on_block` fails.
 pub(super) fn read(
     folder: &Path,
     stream: &str,

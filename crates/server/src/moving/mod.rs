@@ -1,5 +1,6 @@
-//! The commands that move streams between nats-server's store folder and ours, while neither is in use: their command line, and
-//! the JetStream that runs for them, without a port and with all streams at rest.
+//! The `import` and `export` commands, which migrate streams between a nats-server store and a Natterjack store while
+//! neither is in use. This file has their command line, and the embedded JetStream that they run without a listener and
+//! with all streams suspended.
 
 pub(crate) mod backup;
 mod copies;
@@ -27,27 +28,26 @@ use crate::run::{err, out};
 use crate::server::Server;
 use crate::{fsck, shutdown};
 
-/// Everything was carried over.
+/// Exit status: everything was migrated.
 const CLEAN: u8 = 0;
-/// Something is missing, and was named.
+/// Exit status: something is missing, and the report names it.
 const DAMAGED: u8 = 1;
-/// Nothing was carried over.
+/// Exit status: nothing was migrated.
 const FAILED: u8 = 2;
 
-/// Between syncs, nanoseconds.
 const SYNC_NS: u64 = 1_000_000_000;
 
-/// A command line of one of the commands.
+/// The parsed command line of either command.
 #[derive(Debug, PartialEq, Eq)]
 struct Order {
     from: String,
-    /// Stores of the other servers of a cluster, for `import`.
+    /// For `import`: the stores of the cluster's other servers.
     more: Vec<String>,
     to: String,
     config: Option<String>,
 }
 
-/// Lines for the person who runs the command.
+/// The text that a command prints.
 #[derive(Debug, Default)]
 struct Report {
     text: String,
@@ -59,7 +59,7 @@ impl Report {
         let _written = writeln!(self.text, "{line}");
     }
 
-    /// Says that something is missing.
+    /// Adds a line about missing data, which sets the exit status to [`DAMAGED`].
     fn miss(&mut self, line: impl std::fmt::Display) {
         self.is_damaged = true;
         self.say(format_args!("  {line}"));
@@ -102,7 +102,7 @@ fn parse(command: &str, args: &[String]) -> Result<Order, String> {
     }
 }
 
-/// Runs `import` or `export`, if `args` begin with one of them.
+/// Runs `import` or `export` if `args` start with one of them.
 pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
     let (name, rest) = args.split_first()?;
     let is_import = match name.as_str() {
@@ -137,7 +137,7 @@ pub(crate) fn command(args: &[String]) -> Option<ExitCode> {
     })
 }
 
-/// The folder that a configuration would name as `store_dir` for the store in `dir`.
+/// The `store_dir` setting that corresponds to the store in `dir`.
 fn store_dir(dir: &str) -> PathBuf {
     let dir = Path::new(dir);
     match dir.parent() {
@@ -146,7 +146,7 @@ fn store_dir(dir: &str) -> PathBuf {
     }
 }
 
-/// The list of streams of the store under `dir`, which may not exist yet.
+/// Reads the catalog of the store under `dir`. It is empty if the store does not exist yet.
 fn listed(dir: &Path, options: &Options) -> Result<Meta, String> {
     let root = dir.join("jetstream");
     if !root.join("journal").is_dir() {
@@ -164,11 +164,11 @@ fn listed(dir: &Path, options: &Options) -> Result<Meta, String> {
     Ok(meta)
 }
 
-/// A server whose JetStream is in `dir`, for these accounts. It is not started yet.
+/// Creates a server with these accounts and with its store in `dir`, without starting it.
 fn server(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc<Server>, String> {
     options.jetstream.enabled = true;
     options.jetstream.store_dir = Some(dir.display().to_string());
-    // Nobody waits for a single message: everything is forced to disk now and then, and at the end.
+    // No client waits for an ack, so sync only periodically and at the end.
     options.jetstream.sync = Sync::Interval(SYNC_NS);
     options.accounts = accounts
         .into_iter()
@@ -180,7 +180,8 @@ fn server(dir: &Path, mut options: Options, accounts: Vec<String>) -> Result<Arc
     Server::new(options)
 }
 
-/// Starts JetStream in `dir` for these accounts. It is off for each of them, so that their streams keep what they have.
+/// Starts JetStream in `dir`. It is disabled for all `accounts`, so that their streams stay suspended and lose no
+/// messages.
 async fn open(dir: &Path, options: Options, accounts: Vec<String>) -> Result<Arc<Server>, String> {
     let server = server(dir, options, accounts)?;
     let starting = Arc::clone(&server);
@@ -193,17 +194,17 @@ async fn close(server: &Server) {
     shutdown::stop_jetstream(server).await;
 }
 
-/// A number of things, as people write it.
+/// Formats a count with its noun in the singular or plural.
 fn number(n: u64, one: &str) -> String {
     format!("{} {one}{}", count(n), if n == 1 { "" } else { "s" })
 }
 
-/// The line about a stream that had `before` replicas in a cluster.
+/// The report line for a stream that had `before` replicas and now has one.
 fn replicas(before: i64) -> String {
     format!("  has 1 replica, {before} before: edit it once the cluster runs")
 }
 
-/// A stream as it is called where accounts matter.
+/// A stream's name for the report, with its account unless that is the global account.
 fn title(account: &str, stream: &str) -> String {
     if account == crate::account::GLOBAL_ACCOUNT {
         stream.to_owned()

@@ -1,4 +1,5 @@
-//! The accepting side of a raft channel: a gRPC server for one streaming call, in which the caller identifies itself first.
+//! The accepting side of a raft channel: a gRPC server for a single streaming call, which starts with the caller's
+//! `Hello`.
 
 use std::convert::Infallible;
 use std::pin::pin;
@@ -27,12 +28,12 @@ use super::upgrade::Identity;
 use super::{GREETING_MAX, Peers};
 use crate::unauthenticated::Slot;
 
-/// The server that has connected.
+/// How the connecting server has authenticated.
 #[derive(Debug)]
 pub(super) enum Caller {
-    /// It has logged in as a route or gateway, or came by a tunnel.
+    /// It logged in as a route or gateway, or connected through a tunnel.
     LoggedIn(Identity),
-    /// It came by the [legacy](super::legacy) entrance, and counts as unauthenticated until it is admitted.
+    /// It used the [legacy](super::legacy) handshake, and counts as an unauthenticated connection until it is admitted.
     Legacy(Slot),
 }
 
@@ -82,17 +83,17 @@ where
 
 type Frames = BoxStream<'static, Result<Frame, Status>>;
 
-/// Answers the call that opens the channel.
+/// Handles the gRPC call that opens the channel.
 #[derive(Clone)]
 struct Greeter {
     peers: Arc<Peers>,
     label: String,
-    /// `None` at the legacy entrance.
+    /// `None` for the legacy handshake.
     identity: Option<Identity>,
     opened: mpsc::Sender<Channel>,
 }
 
-/// A [`Greeter`] for the call of one [`Way`].
+/// The gRPC service that opens one kind of channel.
 struct Open(Greeter, Way);
 
 impl Greeter {

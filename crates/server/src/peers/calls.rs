@@ -1,4 +1,5 @@
-//! Calls between servers: sends them on an open channel, and passes received ones to a group's member or a topic's handler.
+//! Calls between servers: sends them on an open channel, and dispatches received ones to a group's member or a topic's
+//! handler.
 
 use std::io;
 use std::sync::Arc;
@@ -12,11 +13,11 @@ use tokio::time::timeout;
 use super::frames::{Call, Item};
 use super::{Ask, Handler, PeerTransport, Peers, Topic};
 
-/// Longest wait for the answer of a topic's handler.
+/// Timeout for the reply of a topic's handler.
 const ASK_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for the answer of a member. The first append of a term can take four syncs.
+/// Timeout for the reply of a raft member. The first append of a term can take four syncs.
 const RAFT_CALL_MAX: Duration = Duration::from_secs(12);
-/// Added to both for each MiB of the request.
+/// Added to both timeouts for each MiB of the request.
 const PER_MIB: Duration = Duration::from_secs(1);
 
 fn time_limit(call: &Item) -> Duration {
@@ -37,7 +38,8 @@ fn late() -> io::Error {
 }
 
 impl Peers {
-    /// Sends a small request to `to`, which may be this server. Ends within 15 s.
+    /// Sends a request to the handler of its topic on server `to`, which may be this server. Completes within 15 s for
+    /// a request of up to 8 MiB.
     pub(crate) async fn ask(&self, to: ServerId, what: Ask) -> io::Result<Bytes> {
         let call = Call {
             to: u64::from(what.topic as u8),
@@ -57,7 +59,7 @@ impl Peers {
         self.handlers.lock().insert(topic, Arc::new(handler));
     }
 
-    /// Whether a channel takes calls to `to`.
+    /// Whether a channel of this `kind` is open for calls to `to`.
     pub(super) fn is_connected(&self, to: ServerId, way: Way) -> bool {
         self.sessions.lock().for_calls(to, way).is_some()
     }
@@ -72,7 +74,7 @@ impl Peers {
         answer.await.map_err(|_| late())?
     }
 
-    /// Answers a call of server `from`.
+    /// Handles a call from server `from`.
     pub(super) async fn answer(&self, from: ServerId, item: Item) -> io::Result<Bytes> {
         let limit = time_limit(&item);
         match item {

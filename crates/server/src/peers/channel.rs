@@ -1,4 +1,5 @@
-//! An open raft channel. Both servers send calls, answers and heartbeats on it, whichever of them dialled.
+//! An open raft channel and its read loop. Both servers send calls, replies and heartbeats on it, regardless of which
+//! one dialled.
 
 use std::io;
 use std::sync::Arc;
@@ -18,21 +19,22 @@ use super::session::Session;
 use super::{BEAT, Peers};
 use crate::spawn::{LONG_BYTES, aside};
 
-/// Silence after which a control channel is closed, unless the election timeout is longer.
+/// Time without a frame after which a control channel is closed, unless the election timeout is longer.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// How long a channel within the cluster outlives the last route to its server. Routes reconnect sooner after a reload.
+/// How long a channel within the cluster outlives the last route to its server. Routes reconnect sooner than this after
+/// a reload.
 const WITHOUT_ROUTE_MAX: Duration = Duration::from_secs(10);
-/// Memory for the calls of one channel that are being answered; a larger call needs all of it.
+/// Memory budget for the incoming calls that one channel is handling. A larger call takes the whole budget.
 const CALLS_KIB: usize = 160 << 10;
-/// Minimum charge of a call against [`CALLS_KIB`], which bounds the number of small calls.
+/// Minimum charge of a call against [`CALL_BUDGET_KIB`], which bounds the number of small calls.
 const CALL_KIB_MIN: usize = 16;
 
-/// A channel on which both servers have identified themselves. It carries this server's calls until it is dropped.
+/// A channel on which both servers have exchanged their `Hello`. It carries this server's calls until it is dropped.
 pub(super) struct Channel {
     peers: Arc<Peers>,
     peer: ServerId,
     incarnation: u64,
-    /// Id of the other server, if it belongs to this cluster and so needs a route.
+    /// Id of the other server, if it is in this cluster and so must also have a route.
     routed: Option<String>,
     way: Way,
     session: Arc<Session>,
@@ -52,7 +54,7 @@ impl Drop for Channel {
 }
 
 impl Channel {
-    /// Registers the channel to the server of `hello`, which is bound to its login.
+    /// Registers a channel to the server of `hello`, which must have been checked against its login.
     pub(super) fn register(
         peers: &Arc<Peers>,
         hello: &Hello,
@@ -77,7 +79,7 @@ impl Channel {
         })
     }
 
-    /// Handles the other server's frames until the channel ends. The control channel carries the heartbeats.
+    /// Handles incoming frames until the channel closes. A control channel also sends the heartbeats.
     pub(super) async fn run(mut self) {
         let mut beats = interval(BEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -105,7 +107,7 @@ impl Channel {
                         return;
                     }
                     if is_control {
-                        // The groups led from here are sent once a second.
+                        // Include the groups that this server leads once a second.
                         self.send_beat(count.is_multiple_of(4));
                         count = count.wrapping_add(1);
                     }
@@ -145,7 +147,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Answers call number `n` in a task of its own.
+    /// Handles call number `n` in a separate task.
     fn answer(&self, n: u64, call: Item) {
         let kib = (call.body_len() / 1024 + 1).clamp(CALL_KIB_MIN, CALLS_KIB);
         let kib = u32::try_from(kib).unwrap_or(u32::MAX);
@@ -155,7 +157,7 @@ impl Channel {
         let (peers, from, session) = (Arc::clone(&self.peers), self.peer, Arc::clone(&self.session));
         let is_ordered = matches!(call, Item::Raft(_));
         let mut answer = async move { peers.answer(from, call).await }.boxed();
-        // The first poll hands entries to the member in the order of their arrival; their answers then wait for the disk.
+        // Poll once here, so that entries reach the member in arrival order. Their replies then wait for the disk.
         let first = is_ordered.then(|| unconstrained(&mut answer).now_or_never());
         tokio::spawn(async move {
             let answer = match first.flatten() {

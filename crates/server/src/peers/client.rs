@@ -1,4 +1,5 @@
-//! The dialling side of a raft channel: a gRPC client for one streaming call, in which both servers identify themselves first.
+//! The dialling side of a raft channel: a gRPC client for a single streaming call, which starts with an exchange of
+//! `Hello` frames.
 
 use std::io;
 use std::sync::Arc;
@@ -43,7 +44,6 @@ fn refused(status: &Status) -> io::Error {
     io::Error::other(status.message().to_owned())
 }
 
-/// Starts HTTP/2 on `stream`.
 async fn begin<S>(peers: &Peers, stream: S) -> io::Result<SendRequest<Body>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -60,12 +60,12 @@ where
         .handshake(TokioIo::new(stream))
         .await
         .map_err(io::Error::other)?;
-    // It ends with the last request.
+    // The task ends when the last request does.
     tokio::spawn(connection);
     Ok(sender)
 }
 
-/// Opens a channel on `stream`, which leads to `server`.
+/// Opens a channel on `stream`, which is connected to `server`.
 pub(super) async fn open<S>(
     peers: &Arc<Peers>,
     stream: S,

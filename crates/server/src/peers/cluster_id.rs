@@ -1,4 +1,5 @@
-//! Keeps servers of different bootstraps apart: they refuse each other's calls, and count each other as offline.
+//! Separates servers whose stores come from different cluster bootstraps: they reject each other's calls, and treat
+//! each other as offline.
 
 use std::sync::atomic::Ordering;
 
@@ -17,7 +18,7 @@ impl Peers {
         self.cluster_id.store(id, Ordering::Release);
     }
 
-    /// Compares the id in a heartbeat of server `from` with this server's.
+    /// Compares the cluster id in a heartbeat of server `from` with this server's, and logs a new conflict.
     pub(super) fn check_cluster_id(&self, from: ServerId, id: u64) {
         let is_foreign = identity::conflict(self.cluster_id(), id);
         let has_changed = self.directory.lock().set_foreign(from, is_foreign);
@@ -29,7 +30,7 @@ impl Peers {
         }
     }
 
-    /// Says what to do, if connected servers have this cluster's name and the store of another one.
+    /// Returns advice for the operator if connected servers have this cluster's name but a different cluster id.
     pub(crate) fn cluster_conflict(&self) -> Option<String> {
         let names = self.directory.lock().foreign_names(&self.own.cluster);
         (!names.is_empty()).then(|| {

@@ -1,4 +1,5 @@
-//! Keeps the raft channels that this server dials: a control and a bulk channel to each server that it has a path to.
+//! Dials and redials this server's raft channels: a control channel and a bulk channel to each server with a known
+//! path.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -18,26 +19,25 @@ use super::{GREETING_MAX, Peers, client, legacy, tunnel};
 use crate::server_link::worded;
 use crate::{clock, gateway, route};
 
-/// Longest wait for a TCP connection: two round trips of a second. A new attempt finds a repaired network sooner than
-/// retransmissions do.
+/// Timeout for a TCP connection, which allows two round trips of a second. A new attempt notices a repaired network
+/// sooner than retransmissions do.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Delay after a first failure. It grows, but a route or gateway that connects ends the wait.
+/// Delay after the first failure. It grows, but a newly connected route or gateway ends the wait.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-/// Delay while the other server's channel carries both directions.
+/// Retry delay while a channel that the other server dialled carries both directions.
 const SPARE_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Interval of log lines about failed attempts, after the first.
+/// After the first failure, only one in this many is logged.
 const REPORTS: u32 = 3600;
 
-/// Runs an open channel until it ends.
+/// Runs an open channel until it closes.
 type Running = BoxFuture<'static, ()>;
 
-/// Connects to `address`.
 pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     crate::dial::connect(address, CONNECT_MAX).await
 }
 
-/// Keeps a channel to `peer` until this server ends.
+/// Keeps a channel to `peer` open for as long as this server runs.
 pub(super) async fn keep(peers: Arc<Peers>, peer: ServerId, way: Way) {
     let mut failures = 0_u32;
     loop {
@@ -47,7 +47,8 @@ pub(super) async fn keep(peers: Arc<Peers>, peer: ServerId, way: Way) {
                 failures = 0;
                 let opened_at = Instant::now();
                 channel.await;
-                // Otherwise dial at once: a stopped server refuses the connection, so that elections need not wait.
+                // Otherwise redial immediately: a stopped server refuses the connection, which lets elections start
+                // without a timeout.
                 if opened_at.elapsed() < RETRY_DELAY {
                     clock::pause(RETRY_DELAY).await;
                 }
@@ -72,7 +73,7 @@ pub(super) async fn keep(peers: Arc<Peers>, peer: ServerId, way: Way) {
 /// Tries the paths to `peer` that are due.
 ///
 /// # Errors
-/// Address and error of the preferred path; `None` if only the other server dials.
+/// The address and error of the preferred path; `None` if there is no path, so that only the other server can dial.
 async fn open_any(peers: &Arc<Peers>, peer: ServerId, way: Way) -> Result<Running, Option<String>> {
     let round = with_paths(peers, peer, way, |paths| paths.round(peers.now()));
     if round.is_empty() {
@@ -114,14 +115,14 @@ fn with_paths<T: Default>(
         .unwrap_or_default()
 }
 
-/// Marks `peer` offline without waiting for missed heartbeats, unless it still has a control channel.
+/// Marks `peer` as offline without waiting for missed heartbeats, unless it still has a control channel.
 fn note_stopped(peers: &Peers, peer: ServerId) {
     if !peers.is_connected(peer, Way::Quick) {
         peers.directory.lock().refuses(peer);
     }
 }
 
-/// Opens a channel to `peer` by `path`.
+/// Opens a channel to `peer` over `path`.
 async fn open(peers: &Arc<Peers>, peer: ServerId, way: Way, path: &Path) -> io::Result<Running> {
     let server = peers.server.upgrade().ok_or(ErrorKind::NotConnected)?;
     let check = |info: &RouteInfo| {

@@ -1,5 +1,4 @@
-//! Messages between servers about groups, as protobuf, and the codec with which tonic reads and writes them. Decides
-//! nothing.
+//! The protobuf frames of a raft channel, their limits, and their codec for tonic.
 
 use std::time::Duration;
 
@@ -9,20 +8,20 @@ use prost::Message;
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Largest frame: a payload of 64 MiB with its envelope, which a legacy channel carries in one piece.
+/// Maximum frame size: a payload of 64 MiB with its envelope, which a legacy channel carries in one frame.
 pub(super) const MESSAGE_BYTES_MAX: usize = 65 << 20;
-/// Largest body of a call or answer: an atomic batch of 256 MiB, with room for its framing and the entries sent along.
+/// Maximum body of a call or reply: an atomic batch of 256 MiB, plus its framing and the entries that are sent with it.
 pub(super) const BODY_BYTES_MAX: usize = 384 << 20;
-/// Bytes that may be on their way over a connection.
+/// The HTTP/2 flow control window.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
-/// Largest frame of HTTP/2, bytes. Each takes a system call, and the default is 16 KiB.
+/// Maximum HTTP/2 frame size. Each frame takes a system call, and the default is only 16 KiB.
 pub(super) const HTTP_FRAME_BYTES: u32 = 1 << 20;
-/// Interval of pings on a silent connection.
+/// Interval of HTTP/2 pings on an idle connection.
 pub(super) const PING: Duration = Duration::from_secs(1);
-/// Longest wait for the answer to a ping.
 pub(super) const PING_ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Path of the gRPC call that opens a channel. Votes, heartbeats and small entries have their own, and never wait behind bulk.
+/// The gRPC path that opens a channel. Votes, heartbeats and small entries use the control channel, so that they never
+/// wait behind bulk data.
 pub(super) const fn path(way: Way) -> &'static str {
     match way {
         Way::Quick => "/natterjack.Peers/Quick",
@@ -30,51 +29,51 @@ pub(super) const fn path(way: Way) -> &'static str {
     }
 }
 
-/// Identifies a server. The first message from both sides.
+/// Identifies a server. It is the first frame in both directions.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Hello {
     #[prost(string, tag = "1")]
     pub(super) cluster: String,
-    /// Public key of the server, new at each start.
+    /// The server's public key, which is new at each start.
     #[prost(string, tag = "2")]
     pub(super) server_id: String,
-    /// Which run of the server this is.
+    /// A random number that is new at each start.
     #[prost(uint64, tag = "3")]
     pub(super) incarnation: u64,
-    /// Version of the protocol that it understands.
+    /// The protocol level that the server supports.
     #[prost(uint32, tag = "4")]
     pub(super) level: u32,
     #[prost(string, tag = "6")]
     pub(super) name: String,
     #[prost(string, repeated, tag = "7")]
     pub(super) tags: Vec<String>,
-    /// Whether it is a leaf node that has joined its hub's meta group.
+    /// Whether the server is a leaf node that has joined its hub's meta group.
     #[prost(bool, tag = "8")]
     pub(super) is_observer: bool,
 }
 
-/// A heartbeat of the server, four times a second and when the groups that it leads change.
+/// A server-level heartbeat, sent four times a second and whenever the groups that the server leads change.
 #[derive(Clone, PartialEq, Eq, Message)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a field of the wire format")]
 pub(super) struct Beat {
     #[prost(bool, tag = "2")]
     pub(super) disk_full: bool,
-    /// Whether its JetStream is off.
+    /// Whether the sender's JetStream is disabled.
     #[prost(bool, tag = "3")]
     pub(super) is_off: bool,
-    /// Whether `leads` is given; without, the server leads the same groups as before.
+    /// Whether `leads` is present. Otherwise the sender leads the same groups as before.
     #[prost(bool, tag = "4")]
     pub(super) tells: bool,
-    /// The groups it leads.
+    /// The groups that the sender leads.
     #[prost(uint64, repeated, tag = "5")]
     pub(super) leads: Vec<u64>,
-    /// Accounts whose streams others are to lead, because their hub is out of reach.
+    /// Accounts that have lost their hub on the sender, so that other servers should lead their streams.
     #[prost(string, repeated, tag = "6")]
     pub(super) lost_hubs: Vec<String>,
-    /// Whether its JetStream has stopped for lame duck mode.
+    /// Whether the sender's JetStream has stopped for lame duck mode.
     #[prost(bool, tag = "7")]
     pub(super) is_leaving: bool,
-    /// Whether a write to its disk has not ended for long.
+    /// Whether a write to the sender's disk is hanging.
     #[prost(bool, tag = "8")]
     pub(super) disk_hangs: bool,
     /// The sender's clock.
@@ -83,25 +82,25 @@ pub(super) struct Beat {
     /// `sent_ms` of the receiver's last heartbeat, plus the time since that arrived.
     #[prost(uint64, tag = "10")]
     pub(super) echo_ms: u64,
-    /// Its round trip to the nearest server of its cluster.
+    /// The sender's round trip to the nearest server of its cluster.
     #[prost(uint64, tag = "11")]
     pub(super) best_round_trip_ms: u64,
-    /// Whether its link is much slower than those between the others.
+    /// Whether the sender's link is much slower than those between the other servers.
     #[prost(bool, tag = "12")]
     pub(super) has_slow_link: bool,
-    /// Id of its cluster's bootstrap.
+    /// The id that the sender's cluster got at its bootstrap.
     #[prost(fixed64, tag = "13")]
     pub(super) cluster_id: u64,
 }
 
-/// A request, to the member of a group or about a topic.
+/// A request. `to` is a raft group id or a topic.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Call {
     #[prost(uint64, tag = "1")]
     pub(super) to: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) body: Bytes,
-    /// Id of the bootstrap of the caller's cluster.
+    /// The id that the caller's cluster got at its bootstrap.
     #[prost(fixed64, tag = "3")]
     pub(super) cluster_id: u64,
 }
@@ -112,25 +111,24 @@ pub(super) enum Item {
     Hello(Hello),
     #[prost(message, tag = "3")]
     Beat(Beat),
-    /// For the member of a group.
+    /// A call to the member of a raft group.
     #[prost(message, tag = "4")]
     Raft(Call),
-    /// For the handler of a topic.
+    /// A call to the handler of a topic.
     #[prost(message, tag = "5")]
     Ask(Call),
-    /// Answers the call with the same number.
+    /// The reply to the call with the same number.
     #[prost(bytes = "bytes", tag = "6")]
     Answer(Bytes),
-    /// Says why there is no answer.
+    /// The error of the call with the same number.
     #[prost(string, tag = "7")]
     Failed(String),
-    /// The next part of the body of the call or answer that follows.
+    /// The next piece of the body of the call or reply that follows.
     #[prost(bytes = "bytes", tag = "8")]
     Piece(Bytes),
 }
 
 impl Item {
-    /// Size of its body, bytes.
     pub(super) const fn body_len(&self) -> usize {
         match self {
             Self::Raft(Call { body, .. })
@@ -141,7 +139,6 @@ impl Item {
         }
     }
 
-    /// Its body, if it has one.
     pub(super) const fn body_mut(&mut self) -> Option<&mut Bytes> {
         match self {
             Self::Raft(Call { body, .. })
@@ -155,7 +152,7 @@ impl Item {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Frame {
-    /// Number of a call, in its answer too.
+    /// Number of a call, which its reply repeats.
     #[prost(uint64, tag = "1")]
     pub(super) n: u64,
     #[prost(oneof = "Item", tags = "2, 3, 4, 5, 6, 7, 8")]
@@ -171,7 +168,7 @@ impl From<Item> for Frame {
     }
 }
 
-/// Has tonic carry [`Frame`]s.
+/// The tonic codec for [`Frame`]s.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct FrameCodec;
 
@@ -205,7 +202,7 @@ impl Decoder for FrameCodec {
     type Error = Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<Frame>, Status> {
-        // Bodies stay where they were received.
+        // Bodies are not copied out of the receive buffer.
         let frame = Frame::decode(from).map_err(|e| Status::invalid_argument(e.to_string()))?;
         Ok(Some(frame))
     }

@@ -1,5 +1,5 @@
-//! Registry of the other servers: their names, addresses, last signs of life, and the groups they lead. Rules only: time
-//! comes in as an argument.
+//! The directory of the other servers: their names, addresses, liveness, and the groups that they lead. It does no I/O,
+//! and takes the time as an argument.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -12,29 +12,29 @@ use super::frames::{Beat, Hello};
 use super::paths::{Path, Paths};
 use super::round_trips::{self, RoundTrips};
 
-/// Silence after which a server counts as offline, unless `cluster.election_timeout` is longer.
+/// Time without a heartbeat after which a server counts as offline, unless `cluster.election_timeout` is longer.
 const SILENCE: Duration = Duration::from_secs(1);
-/// Servers that are remembered.
+/// Maximum number of servers in the directory.
 const SERVERS_MAX: usize = 1024;
 
-/// Another server.
+/// What this server knows about another server.
 #[derive(Debug, Default)]
 struct Known {
-    /// The configured election timeout.
     timeout: Duration,
     hello: Hello,
-    /// For the control and the bulk channel, which search on their own. `None` until a route or gateway has announced the server.
+    /// Paths of the control and the bulk channel, which search independently. `None` until the server has been
+    /// discovered.
     paths: Option<(Paths, Paths)>,
     heard: Option<Duration>,
     round_trip: Option<Duration>,
     refuses: bool,
-    /// Whether its store belongs to another bootstrap.
+    /// Whether the server has a different cluster id.
     is_foreign: bool,
-    /// Connections that are open in its present run.
+    /// Number of open channels to the server's current incarnation.
     lanes: usize,
     beat: Beat,
     leads: HashSet<u64>,
-    /// Counts changes of `leads`.
+    /// Incremented whenever `led_groups` changes.
     changes: u64,
 }
 
@@ -48,7 +48,7 @@ impl Known {
     }
 }
 
-/// All other servers, by number.
+/// All other servers, by id.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     servers: BTreeMap<ServerId, Known>,
@@ -56,7 +56,6 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// An empty directory, for a cluster with this election `timeout`.
     pub(super) const fn new(timeout: Duration) -> Self {
         Self {
             servers: BTreeMap::new(),
@@ -64,7 +63,7 @@ impl Directory {
         }
     }
 
-    /// The entry of `id`, which is added if there is room.
+    /// Returns the entry of `id`, and adds it unless the directory is full.
     fn entry(&mut self, id: ServerId) -> Option<&mut Known> {
         if !self.servers.contains_key(&id) && self.servers.len() >= SERVERS_MAX {
             return None;
@@ -74,7 +73,7 @@ impl Directory {
         Some(known)
     }
 
-    /// Notes that a route or gateway announced server `name`. Returns its number the first time.
+    /// Records the paths to server `name`. Returns its id if it had no paths before.
     pub(super) fn met(&mut self, name: &str, paths: Vec<Path>) -> Option<ServerId> {
         let id = server_id(name);
         let known = self.entry(id)?;
@@ -88,7 +87,7 @@ impl Directory {
         is_new.then_some(id)
     }
 
-    /// Whether `id` was heard recently.
+    /// Whether `id` has sent a heartbeat recently, and is not known to have stopped.
     pub(super) fn is_online(&self, id: ServerId, now: Duration) -> bool {
         self.servers.get(&id).is_some_and(|known| known.is_online(now))
     }
@@ -99,16 +98,16 @@ impl Directory {
             .is_some_and(|known| known.is_online(now) && known.leads.contains(&group))
     }
 
-    /// The paths of the channel `way` to `id`.
+    /// The paths for the channel of this `kind` to `id`.
     pub(super) fn paths(&mut self, id: ServerId, way: Way) -> Option<&mut Paths> {
         let (control, bulk) = self.servers.get_mut(&id)?.paths.as_mut()?;
         Some(if way == Way::Quick { control } else { bulk })
     }
 
-    /// Notes that a server has identified itself on a new connection.
+    /// Records a new channel to the server of `hello`.
     ///
     /// # Errors
-    /// Why it is not spoken with: another server of that name is there.
+    /// Another server with that name is online, or the directory is full.
     pub(super) fn greeted(&mut self, hello: &Hello, now: Duration) -> Result<ServerId, String> {
         let id = server_id(&hello.name);
         let known = self.entry(id).ok_or("too many servers")?;
@@ -126,14 +125,14 @@ impl Directory {
         Ok(id)
     }
 
-    /// Notes the end of a connection of `id` that was opened in its run `incarnation`.
+    /// Records that a channel to this `incarnation` of `id` has closed.
     pub(super) fn left(&mut self, id: ServerId, incarnation: u64) {
         if let Some(known) = self.of_run(id, incarnation) {
             known.lanes = known.lanes.saturating_sub(1);
         }
     }
 
-    /// `id` says that it is there.
+    /// Records a heartbeat. One from an earlier incarnation is ignored.
     pub(super) fn beat(&mut self, id: ServerId, incarnation: u64, mut beat: Beat, now: Duration) {
         if let Some(known) = self.of_run(id, incarnation) {
             known.heard = Some(now);
@@ -155,20 +154,20 @@ impl Directory {
         known.filter(|known| known.hello.incarnation == incarnation)
     }
 
-    /// Notes that `id` has stopped: it refuses connections, or opens none.
+    /// Records that `id` has stopped: it refuses connections, or cannot be dialled and has no channel.
     pub(super) fn refuses(&mut self, id: ServerId) {
         if let Some(known) = self.servers.get_mut(&id) {
             known.refuses = true;
         }
     }
 
-    /// Notes whether `id` belongs to another bootstrap. Returns whether that has changed.
+    /// Records whether `id` has a different cluster id. Returns whether that has changed.
     pub(super) fn set_foreign(&mut self, id: ServerId, is_foreign: bool) -> bool {
         let known = self.servers.get_mut(&id);
         known.is_some_and(|known| std::mem::replace(&mut known.is_foreign, is_foreign) != is_foreign)
     }
 
-    /// Names of the connected servers of `cluster` that belong to another bootstrap.
+    /// Names of the connected servers of `cluster` that have a different cluster id.
     pub(super) fn foreign_names(&self, cluster: &str) -> Vec<String> {
         let foreign = self.connected_in(cluster).filter(|known| known.is_foreign);
         foreign.map(|known| known.hello.name.clone()).collect()
@@ -179,7 +178,7 @@ impl Directory {
         servers.filter(move |known| known.lanes > 0 && known.hello.cluster == cluster)
     }
 
-    /// A number that changes whenever a server comes, goes, restarts or leads other groups.
+    /// A hash that changes whenever a server goes online or offline, restarts, or leads different groups.
     pub(super) fn fingerprint(&self, now: Duration) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (id, known) in &self.servers {
@@ -189,7 +188,7 @@ impl Directory {
         hasher.finish()
     }
 
-    /// Facts about the members of `group` for its elections.
+    /// The liveness of the members of `group`, as input for its elections.
     pub(super) fn heard(&self, members: &Members, group: u64) -> BTreeMap<ServerId, Heard> {
         let heard = |id| {
             let known = self.servers.get(&id)?;

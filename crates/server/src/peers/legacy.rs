@@ -1,14 +1,15 @@
-//! The raft connections of commit 6d73180, for rolling upgrades. They enter by the route or gateway port, but know only `cluster.tls`
-//! and `cluster.authorization`, and carry calls of the dialling server only.
+//! The legacy raft handshake, for rolling upgrades from servers that do not announce `nj_raft_channels`. These
+//! connections use the route or gateway port, but support only `cluster.tls` and `cluster.authorization`, and carry
+//! calls in one direction: from the dialling server.
 //!
 //! ```text
 //!   dialler:   NATTERJACK
-//!   acceptor:  INFO {…} where the port speaks first, +OK where TLS does; then TLS if the cluster has it, and HTTP/2
+//!   acceptor:  INFO {…} if the port sends it first, +OK if TLS comes first; then TLS if the cluster has it, and HTTP/2
 //! ```
 //!
-//! This server dials such a connection only to a server that announced it on a route or gateway. It accepts one only from a server
-//! that it is connected to in this way, identified by its random incarnation number. So the entrance is closed whenever no
-//! server of that version is running.
+//! This server dials a legacy connection only to a server that announced one on a route or gateway. It accepts one only
+//! from a server that it has dialled in this way, identified by its random incarnation number. So the handshake is
+//! disabled whenever no server of that version is running.
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,21 +36,21 @@ use crate::server::Server;
 use crate::tls::Endpoint;
 use crate::unauthenticated::Slot;
 
-/// Opening line. No line of the NATS protocol begins with its first byte, nor does TLS.
+/// The opening line. Neither a NATS protocol line nor TLS starts with its first byte.
 const CALL: &[u8; 12] = b"NATTERJACK\r\n";
-/// Answer where no INFO has been sent.
+/// The response if no INFO has been sent.
 const READY: &[u8] = b"+OK\r\n";
-/// The longest answer.
+/// Maximum length of the response line.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// Metadata with the cluster's user and password.
+/// gRPC metadata key for the cluster's user and password.
 const LOGIN: &str = "login-bin";
 
-/// Whether the server that sent `info` has JetStream, and no other entrance for it.
+/// Whether the server that sent `info` has JetStream and supports only the legacy handshake.
 pub(crate) fn is_needed_for(info: &RouteInfo) -> bool {
     !info.nj_raft.is_empty() && !info.nj_raft_channels
 }
 
-/// A connection to a route or gateway port that has not logged in.
+/// A connection to a route or gateway port that has not logged in yet.
 #[derive(Debug)]
 pub(crate) struct Arrival {
     pub(crate) stream: TcpStream,
@@ -57,15 +58,15 @@ pub(crate) struct Arrival {
     pub(crate) counted: Slot,
 }
 
-/// Sends `greeting`, which may be empty, and waits for the first byte for at most `limit`. Serves a legacy connection until it
-/// ends; returns any other one with nothing read.
+/// Sends `greeting`, which may be empty, and waits up to `limit` for the first byte. Serves a legacy connection until
+/// it closes. Returns any other connection with nothing consumed.
 pub(crate) async fn divert(
     server: &Server,
     mut arrival: Arrival,
     greeting: &[u8],
     limit: Duration,
 ) -> Option<Arrival> {
-    // The caller notices a connection that is lost already.
+    // If the connection is closed already, the caller notices that.
     let _lost = arrival.stream.write_all(greeting).await;
     let Some(peers) = server.peers.get() else {
         return Some(arrival);
@@ -82,7 +83,7 @@ pub(crate) async fn divert(
     None
 }
 
-/// Serves a legacy connection; `needs_answer` says that no INFO was sent on it.
+/// Serves a legacy connection. `needs_ok` means that no INFO was sent on it.
 async fn serve(peers: &Arc<Peers>, arrival: Arrival, needs_answer: bool) -> io::Result<()> {
     let Arrival {
         mut stream,
@@ -114,7 +115,7 @@ async fn serve(peers: &Arc<Peers>, arrival: Arrival, needs_answer: bool) -> io::
     Ok(())
 }
 
-/// Opens a channel to `server` at `address`.
+/// Opens a legacy channel to `server` at `address`.
 pub(super) async fn open(
     peers: &Arc<Peers>,
     server: &Identity,
@@ -184,7 +185,7 @@ impl Peers {
         proves(options.user.as_deref(), user) & proves(wanted, secret)
     }
 
-    /// The server that sent `hello`, if it is one that this server has dialled by its legacy entrance.
+    /// Returns the identity of the server that sent `hello`, if this server has a legacy channel dialled to it.
     pub(super) fn legacy_caller(&self, hello: &Hello) -> Option<Identity> {
         let sessions = self.sessions.lock();
         let mut servers = sessions.legacy_servers();
@@ -196,7 +197,8 @@ impl Peers {
         })
     }
 
-    /// Closes the legacy connections, which no revalidation visits, so that they pass the new login and pins.
+    /// Closes the legacy channels, so that they reconnect under the new login and certificate pins. Revalidation does
+    /// not cover them.
     pub(crate) fn close_legacy_channels(&self) {
         self.sessions.lock().end(Role::is_legacy);
     }

@@ -1,10 +1,14 @@
-//! The other servers with JetStream: carries requests between the members of replicated groups, and has all groups that are
-//! hosted here send heartbeats and elect leaders. Knows nothing of what groups hold.
+//! The transport between JetStream servers. It carries raft RPCs and other requests, tracks which servers are online,
+//! and schedules the heartbeats and elections of all local raft groups. It knows nothing about the groups' contents.
 //!
 //! ```text
-//!   Member ─▶ PeerTransport ─▶ Session ─▶ tonic, over a route or gateway connection of its own ─▶ Channel ─▶ Member::answer
-//!   route's INFO ─▶ Directory ◀─ Beat, four times a second ─▶ schedule ─▶ Member::act
+//!   Member ─▶ PeerTransport ─▶ Session ─▶ tonic, on its own route or gateway connection ─▶ RaftChannel ─▶ Member
+//!   route's INFO ─▶ Directory ◀─ Heartbeat, four times a second ─▶ scheduler ─▶ Member::act
 //! ```
+//!
+//! Each server dials a control channel and a bulk channel to every other server, and all raft groups share them.
+//! Liveness is tracked per server, not per group: a heartbeat on the control channel lists the groups that its sender
+//! leads.
 
 mod accept;
 mod calls;
@@ -59,16 +63,15 @@ pub(crate) use natterjack_cluster::Peer;
 pub(crate) use paths::Path;
 pub(crate) use upgrade::Identity;
 
-/// Between two signs of life.
 const BEAT: Duration = Duration::from_millis(250);
-/// Longest time to open a channel, which takes up to six round trips, a DNS lookup and a password check.
+/// Timeout for opening a channel, which takes up to six round trips, a DNS lookup and a password check.
 const GREETING_MAX: Duration = Duration::from_secs(15);
-/// Requests that one group answers at a time.
+/// Maximum number of calls that one raft group handles concurrently.
 const GROUP_CALLS_MAX: usize = 16;
-/// Protocol level that this version understands.
+/// The protocol level that this version supports.
 const LEVEL: u32 = natterjack_cluster::LEVEL_RECOVERY;
 
-/// An account has lost a hub on this server, for as long as this is held.
+/// Marks an account as having lost a hub on this server, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct LostHub {
     peers: Arc<Peers>,
@@ -84,72 +87,72 @@ impl Drop for LostHub {
     }
 }
 
-/// Topic of a request between servers.
+/// Selects the handler of a request between servers. The numbers are part of the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub(crate) enum Topic {
-    /// A request to the meta group's leader.
+    /// An RPC of the control plane, or about a stream or consumer.
     Meta = 1,
-    /// A request to the leader of a stream.
+    /// A chunk of an archive, for the leader of the stream being restored.
     Stream = 2,
-    /// A copy of what a server lacks of a group.
+    /// A request for snapshot data that the sender lacks.
     Copy = 4,
-    /// A report on consumers to the leader of their stream.
+    /// A follower's report on the consumers that it serves, for the stream's leader.
     Served = 5,
-    /// A summary of a consumer's own group, to the leader of its stream.
+    /// A summary of a consumer's own raft group, for the stream's leader.
     Summary = 6,
 }
 
-/// A small request to another server. Its answer comes from the handler that is there for its topic.
+/// A request to the handler of a topic on another server.
 #[derive(Debug, Clone)]
 pub(crate) struct Ask {
-    /// Its topic.
     pub(crate) topic: Topic,
-    /// Its content, which is the topic's business; up to 8 MiB, and so is its answer.
+    /// Opaque to the transport. Up to 8 MiB, and so is the reply.
     pub(crate) body: Bytes,
 }
 
-/// Answers requests of one [`Topic`]; gets the number of the asking server.
+/// Handles the requests of one [`Topic`]. Its arguments are the sender's id and the body.
 pub(crate) type Handler = Box<dyn Fn(ServerId, Bytes) -> BoxFuture<'static, io::Result<Bytes>> + Send + Sync>;
 
-/// A server's description of itself, and its requests to others.
+/// This server's identity and settings.
 #[derive(Debug, Clone, Default)]
 struct Own {
     name: String,
     server_id: String,
     cluster: String,
     tags: Vec<String>,
-    /// Host of the port that only JetStream peers connect to, as configured.
+    /// The configured host of the dedicated raft port.
     host: String,
     election_timeout: Duration,
 }
 
-/// The servers with JetStream of this one's cluster.
+/// This server's connections to the other JetStream servers, and what it knows about them.
 pub(crate) struct Peers {
     own: Own,
-    /// Opens channels as it opens routes and gateways.
+    /// Needed to open channels with the handshake of a route or gateway.
     server: Weak<Server>,
     cluster: Option<Arc<Cluster>>,
     me: ServerId,
     incarnation: u64,
     cluster_id: AtomicU64,
     started: Instant,
-    /// Address of the port for JetStream peers; without one they use the ports of routes and gateways.
+    /// Address of the dedicated raft port. Without one, peers use the route and gateway ports.
     listening: Option<SocketAddr>,
     is_disk_full: AtomicBool,
     is_disk_hung: AtomicBool,
     /// Whether this server was removed from the cluster.
     is_removed: AtomicBool,
-    /// Whether its JetStream has stopped for lame duck mode.
+    /// Whether JetStream has stopped for lame duck mode.
     is_leaving: AtomicBool,
-    /// Accounts that have lost their hub here, once for each hub.
+    /// Accounts that have lost their hub on this server, with one entry per hub.
     lost_hubs: Mutex<Vec<String>>,
-    /// Until when servers that are away count as agreeing, milliseconds since the start; 0 while they do not.
+    /// End of the current rescue, milliseconds since the start; 0 without a rescue.
     rescue_until: AtomicU64,
-    /// Servers that a call has found no channel to. The directory lacks those that were lost before this server started.
+    /// Servers for which a call found no channel. The directory lacks those that went offline before this server
+    /// started.
     unreachable: Mutex<BTreeSet<ServerId>>,
     lost: ArcSwap<BTreeSet<ServerId>>,
-    /// Servers with full disks, this one among them.
+    /// Servers with a full disk, including this one.
     full: ArcSwap<BTreeSet<ServerId>>,
     link: Mutex<OwnLink>,
     directory: Mutex<Directory>,
@@ -157,10 +160,10 @@ pub(crate) struct Peers {
     tunnels: Mutex<tunnel::Tunnels>,
     seats: Mutex<HashMap<u64, Arc<Seat>>>,
     handlers: Mutex<HashMap<u64, Arc<Handler>>>,
-    /// The groups that are led from here.
+    /// The groups that this server leads.
     leads: watch::Sender<Arc<[u64]>>,
     tasks: Mutex<Vec<AbortHandle>>,
-    /// Wakes the tasks that dial when a server is announced or a channel closes.
+    /// Wakes the dialling tasks when a server is discovered or a channel closes.
     changed: Notify,
 }
 
@@ -172,25 +175,25 @@ impl fmt::Debug for Peers {
     }
 }
 
-/// Takes requests of one group to its other members.
+/// Sends the raft RPCs of one group to its other members.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerTransport {
     peers: Arc<Peers>,
     group: u64,
 }
 
-/// Has a group's member answer other servers and take part in elections, until it is dropped.
+/// Keeps a member registered for calls and elections until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hosted {
     peers: Arc<Peers>,
     seat: Arc<Seat>,
 }
 
-/// Meets the other servers with JetStream, if this one has it and belongs to a cluster or extends a hub. Comes before JetStream
-/// is on.
+/// Starts the peer transport if this server belongs to a cluster or extends a hub. Must be called before JetStream
+/// starts.
 ///
 /// # Errors
-/// A text for the log.
+/// A message for the log.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     if server.extends_hub() && server.options.server_name.is_empty() {
         return Err("jetstream cluster requires `server_name` to be set".into());
@@ -198,7 +201,7 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     let mut own = Own {
         name: server.name.clone(),
         server_id: server.id.clone(),
-        // A hub knows a leaf node without a cluster by its own name.
+        // A hub treats a leaf node without a cluster as a cluster with the server's name.
         cluster: server.name.clone(),
         tags: server.options.tags.clone(),
         ..Own::default()
@@ -226,8 +229,8 @@ pub(crate) fn start(server: &Arc<Server>) -> Result<(), String> {
     Ok(())
 }
 
-/// Has the system give memory in small pages. Each group reserves much more than it uses, and in pages of 2 MiB a thousand groups took
-/// 2 GiB.
+/// Disables transparent huge pages for this process. Each raft group reserves much more memory than it uses, and with 2
+/// MiB pages a thousand groups take 2 GiB.
 fn take_small_pages() {
     #[cfg(target_os = "linux")]
     if HugePages::of_system() == HugePages::Always
@@ -284,12 +287,12 @@ impl Peers {
         self.tasks.lock().push(task.abort_handle());
     }
 
-    /// Has the other servers count this one as offline, from its next heartbeat on.
+    /// Makes the other servers treat this one as offline, starting with its next heartbeat.
     pub(crate) fn say_farewell(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Ends all connections, as the end of the process does. Members that are hosted are heard no more.
+    /// Closes all channels and unregisters all members, to simulate the end of the process.
     #[cfg(test)]
     fn leave(&self) {
         for task in self.tasks.lock().drain(..) {
@@ -299,17 +302,16 @@ impl Peers {
         self.seats.lock().clear();
     }
 
-    /// This server's number in groups.
+    /// This server's raft id.
     pub(crate) const fn me(&self) -> ServerId {
         self.me
     }
 
-    /// Name of this server's cluster.
     pub(crate) fn cluster_name(&self) -> &str {
         &self.own.cluster
     }
 
-    /// All servers heard of since the start, and this one, by number.
+    /// This server and all servers seen since the start, sorted by id.
     pub(crate) fn all(&self) -> Vec<Peer> {
         let me = Peer {
             id: self.me,
@@ -330,18 +332,18 @@ impl Peers {
         all
     }
 
-    /// Whether `server`, which may be this one, was heard recently.
+    /// Whether `server`, which may be this one, is online.
     pub(crate) fn is_online(&self, server: ServerId) -> bool {
         server == self.me || self.directory.lock().is_online(server, self.now())
     }
 
-    /// Whether another `server` is online, and its last heartbeat said that it leads `group`.
+    /// Whether another `server` is online and, according to its heartbeats, leads `group`.
     pub(crate) fn claims_lead(&self, server: ServerId, group: u64) -> bool {
         self.directory.lock().claims_lead(server, group, self.now())
     }
 
-    /// Announces that this server was removed from the cluster, so that no leader takes it in before it restarts. Returns `true`
-    /// the first time.
+    /// Announces that this server was removed from the cluster, so that no leader adds it again before it restarts.
+    /// Returns `true` the first time.
     pub(crate) fn set_removed(&self) -> bool {
         !self.is_removed.swap(true, Ordering::Relaxed)
     }
@@ -362,7 +364,7 @@ impl Peers {
         self.is_disk_full.load(Ordering::Relaxed) || self.is_disk_hung.load(Ordering::Relaxed)
     }
 
-    /// Whether other servers would be better leaders, because of this one's disk or link.
+    /// Whether this server should hand over its leaderships because of its disk or a slow link.
     pub(crate) fn should_not_lead(&self) -> bool {
         self.cannot_write() || self.link.lock().is_slow
     }
@@ -372,7 +374,8 @@ impl Peers {
         self.link.lock().best.unwrap_or_default()
     }
 
-    /// Compares this server's round trips with those of the others.
+    /// Compares this server's round trips with those of the other servers, and logs when its link becomes slow or
+    /// recovers.
     fn check_link(&self) {
         let others = self.directory.lock().round_trips(&self.own.cluster);
         let mut link = self.link.lock();
@@ -388,12 +391,12 @@ impl Peers {
         }
     }
 
-    /// Accounts that have lost their hub here.
+    /// Accounts that have lost their hub on this server.
     pub(crate) fn lost_hubs(&self) -> BTreeSet<String> {
         self.lost_hubs.lock().iter().cloned().collect()
     }
 
-    /// Has others lead the streams of `account` until the mark is dropped.
+    /// Asks other servers to lead the streams of `account` until the guard is dropped.
     pub(crate) fn lose_hub(self: &Arc<Self>, account: &str) -> LostHub {
         self.lost_hubs.lock().push(account.to_owned());
         LostHub {
@@ -402,7 +405,6 @@ impl Peers {
         }
     }
 
-    /// Looks which disks are full.
     fn look_for_space(&self) {
         let mut full: BTreeSet<ServerId> = self.directory.lock().full(self.now()).collect();
         full.extend(self.is_disk_full.load(Ordering::Relaxed).then_some(self.me));
@@ -411,7 +413,7 @@ impl Peers {
         }
     }
 
-    /// Whether so many disks of a group are full that nothing more would be committed.
+    /// Whether so many voters of a group have a full disk that it cannot commit.
     pub(crate) fn lacks_space(&self, members: impl FnOnce() -> Members) -> bool {
         let full = self.full.load();
         !full.is_empty() && {
@@ -421,7 +423,7 @@ impl Peers {
         }
     }
 
-    /// Where JetStream peers reach this server, if routes or gateways reach it at `host` and `port`.
+    /// The address at which peers reach this server, given that routes or gateways reach it at `host` and `port`.
     pub(crate) fn advertised(&self, host: &str, port: u16) -> String {
         let Some(listening) = self.listening else {
             return listen::join(host, port);
@@ -431,12 +433,12 @@ impl Peers {
         listen::join(host, listening.port())
     }
 
-    /// The port of `cluster.raft`.
+    /// The dedicated port that `cluster.raft` configures.
     pub(crate) fn own_port(&self) -> Option<u16> {
         self.listening.map(|address| address.port())
     }
 
-    /// Notes that a route or gateway announced server `name`, and dials it by `paths`.
+    /// Records the `paths` to server `name`, and starts dialling it or wakes the dialling tasks.
     pub(crate) fn met(self: &Arc<Self>, name: &str, paths: Vec<Path>) {
         if *name == *self.own.name {
             return;
@@ -449,7 +451,7 @@ impl Peers {
         }
     }
 
-    /// The way to the other members of `group`.
+    /// Creates the raft transport of `group`.
     pub(crate) fn transport(self: &Arc<Self>, group: u64) -> PeerTransport {
         PeerTransport {
             peers: Arc::clone(self),
@@ -457,8 +459,8 @@ impl Peers {
         }
     }
 
-    /// Lets `member` answer requests for `group` and take part in elections, until the handle is dropped. It starts no election
-    /// before `delay` is over.
+    /// Registers `member` to receive the calls for `group` and to take part in elections, until the guard is dropped.
+    /// It starts no election before `delay` has passed.
     pub(crate) fn host(self: &Arc<Self>, group: u64, member: Arc<Member>, delay: Duration) -> Hosted {
         let seat = Arc::new(Seat {
             group,
@@ -476,7 +478,7 @@ impl Peers {
         }
     }
 
-    /// Since this server began.
+    /// Time since the transport started.
     fn now(&self) -> Duration {
         self.started.elapsed()
     }
@@ -502,7 +504,7 @@ impl Peers {
         server.is_some_and(|server| server.leafnodes.get().is_some_and(|leafs| test(&leafs.extension)))
     }
 
-    /// A heartbeat; with `tells` it has the groups that this server leads.
+    /// Builds a heartbeat. With `with_leads` it lists the groups that this server leads.
     fn beat(&self, tells: bool) -> Beat {
         let link = self.link.lock();
         Beat {
@@ -529,7 +531,7 @@ impl Peers {
         self.directory.lock().beat(from, incarnation, beat, self.now());
     }
 
-    /// Notes a new channel to the server of `hello`, unless its name is taken.
+    /// Records a new channel to the server of `hello`. Fails if another server has that name.
     fn greeted(&self, hello: &Hello) -> Result<ServerId, String> {
         if hello.name == self.own.name {
             return Err(format!("another server is named {:?}", hello.name));

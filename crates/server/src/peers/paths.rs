@@ -1,4 +1,4 @@
-//! The addresses at which another server may be reached, and the one to try next. Rules only.
+//! The addresses at which another server may be reachable, and the order in which to try them. Does no I/O.
 
 use std::time::Duration;
 
@@ -6,23 +6,23 @@ use natterjack_config::cluster::RouteUrl;
 
 use super::upgrade::Identity;
 
-/// Shortest and longest interval between two tries of other paths than the preferred one. Most of them lead to other servers, which
-/// log each connection.
+/// Bounds of the backoff between attempts on paths other than the preferred one. Most of those lead to different
+/// servers, which log each connection.
 const SEARCH_MIN: Duration = Duration::from_millis(100);
 const SEARCH_MAX: Duration = Duration::from_secs(30);
-/// Paths that are kept beyond those of the last announcement.
+/// Number of older paths that are kept in addition to those of the last announcement.
 const EARLIER_MAX: usize = 4;
 
-/// One way to open a raft channel.
+/// A way to open a raft channel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Path {
-    /// As the route to `url` was opened, at `address`.
+    /// Connect to `address`, with the credentials of the route to `url`.
     Route { url: RouteUrl, address: String },
-    /// As a gateway to `url` of `cluster`.
+    /// Connect as a gateway to `url` of `cluster`.
     Gateway { url: RouteUrl, cluster: String },
-    /// By the [legacy](super::legacy) entrance of `server`.
+    /// Connect to `server` with the [legacy](super::legacy) handshake.
     Legacy { server: Identity, address: String },
-    /// Through a [tunnel](super::tunnel) to a leaf node.
+    /// Open a [tunnel](super::tunnel) to a leaf node.
     Tunnel(Identity),
 }
 
@@ -40,18 +40,20 @@ impl Path {
 /// The paths that may lead to one server.
 #[derive(Debug, Default)]
 pub(super) struct Paths {
-    /// The preferred one first.
+    /// The preferred path comes first.
     all: Vec<Path>,
     /// Address at which the server was last reached.
     proven: Option<String>,
-    /// Rounds through the other paths since the server was last reached or announced, and the time of the next one.
+    /// Number of passes over all paths since the server was last reached or announced. `search_at` is the time of the
+    /// next pass.
     searches: u32,
     search_at: Duration,
 }
 
 impl Paths {
-    /// Adds announced paths, the most likely one first. Some earlier ones stay, since a route by gossip may lack the credentials of
-    /// a configured one. Legacy and tunnel paths end with the peer's restart, so they stay only if announced again.
+    /// Adds announced paths, given with the most likely one first. Some older paths stay, since a gossiped route may
+    /// lack the credentials of a configured one. Legacy and tunnel paths are invalid after the peer restarts, so they
+    /// stay only if they are announced again.
     pub(super) fn update(&mut self, paths: Vec<Path>) {
         let mut spare = EARLIER_MAX;
         self.all.retain(|path| {
@@ -68,7 +70,7 @@ impl Paths {
         (self.searches, self.search_at) = (0, Duration::ZERO);
     }
 
-    /// The paths to try at `now`, in order: the preferred one, and at growing intervals the others.
+    /// The paths to try at `now`, in order: the preferred one, and with exponential backoff the others.
     pub(super) fn round(&mut self, now: Duration) -> Vec<Path> {
         if now < self.search_at {
             return self.all.iter().take(1).cloned().collect();
@@ -78,7 +80,7 @@ impl Paths {
         self.all.clone()
     }
 
-    /// Notes that `path` led to the server.
+    /// Records that `path` led to the server, and makes it the preferred one.
     pub(super) fn reached(&mut self, path: &Path) {
         self.all.sort_by_key(|other| other != path);
         self.proven = Some(path.address());

@@ -1,5 +1,5 @@
-//! Splits a body that is too large for one frame, and joins it again. The pieces of a body follow each other directly, and its last
-//! one travels in the frame of the call or answer, so calls keep their order.
+//! Splits a body that is too large for one frame into pieces, and reassembles it. The pieces of a body are consecutive,
+//! and the last one travels in the frame of the call or reply itself, so calls keep their order.
 
 use std::io;
 
@@ -10,13 +10,13 @@ use super::frames::{BODY_BYTES_MAX, Frame, Item};
 /// Largest body that is sent in one frame.
 const PIECE_BYTES: usize = 16 << 20;
 
-/// Takes the next piece off the body of `frame`, unless the rest fits into that frame.
+/// Splits the next piece off the body of `frame`, unless the rest fits in one frame.
 pub(super) fn split_off(frame: &mut Frame) -> Option<Frame> {
     let body = frame.item.as_mut()?.body_mut()?;
     (body.len() > PIECE_BYTES).then(|| Item::Piece(body.split_to(PIECE_BYTES)).into())
 }
 
-/// The pieces that have arrived of the next body.
+/// The pieces of the next body that have arrived so far.
 #[derive(Debug, Default)]
 pub(super) struct Assembly(BytesMut);
 
@@ -26,7 +26,7 @@ impl Assembly {
         self.0.len()
     }
 
-    /// Takes a received item, and returns it with its complete body unless it is a piece.
+    /// Buffers a piece and returns `None`. Returns any other item with its complete body.
     ///
     /// # Errors
     /// The body exceeds [`BODY_BYTES_MAX`].

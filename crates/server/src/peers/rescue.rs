@@ -1,5 +1,9 @@
-//! Lets groups go on without servers that are lost for good: those that were removed from the cluster, and during a rescue all
-//! offline ones. Answers in their place, as [`quorum`] decides.
+//! Lets raft groups make progress without servers that are permanently lost: those that were removed from the cluster
+//! and, during a rescue, all offline servers.
+//!
+//! This server replies to raft calls in place of a lost server, as [`quorum`] decides, so that the remaining members
+//! form a quorum. Entries that only the lost servers had are gone. A rescue is started by an operator, and ends when no
+//! local group needs it or after [`RESCUE_TIMEOUT`]. It is not persisted, so a restart ends it too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -14,7 +18,7 @@ use natterjack_raft::member::{Heard, Members, ServerId};
 use super::Peers;
 
 impl Peers {
-    /// Has groups go on without servers that are away.
+    /// Starts a rescue, during which offline servers count as lost.
     pub(crate) fn rescue(&self) {
         let until = self.now() + RESCUE_TIMEOUT;
         self.rescue_until.store(
@@ -23,13 +27,13 @@ impl Peers {
         );
     }
 
-    /// Whether servers that are away count as agreeing.
+    /// Whether a rescue is in progress.
     pub(crate) fn is_rescuing(&self) -> bool {
         let until = self.rescue_until.load(Ordering::Acquire);
         until > 0 && self.now() < Duration::from_millis(until)
     }
 
-    /// Servers that are there, this one among them.
+    /// The online servers, including this one.
     pub(crate) fn there(&self) -> BTreeSet<ServerId> {
         let now = self.now();
         let directory = self.directory.lock();
@@ -40,12 +44,12 @@ impl Peers {
         online.chain([self.me]).collect()
     }
 
-    /// Voters of a group that are there.
+    /// Number of a group's members that are online.
     pub(crate) fn count_there(&self, members: &Members) -> usize {
         members.all().intersection(&self.there()).count()
     }
 
-    /// Whether any group that is hosted here has no quorum.
+    /// Whether any local raft group lacks a quorum.
     pub(crate) fn has_stranded(&self) -> bool {
         let there = self.there();
         let seats = self.seats();
@@ -55,7 +59,7 @@ impl Peers {
         })
     }
 
-    /// Servers that groups here may wait for, and that have been silent for a while.
+    /// The servers that local groups may be waiting for, and that have not been seen for [`LOST_AFTER`].
     pub(crate) fn silent(&self) -> BTreeSet<ServerId> {
         let mut silent = self.unreachable.lock().clone();
         silent.retain(|_| self.now() >= LOST_AFTER);
@@ -69,7 +73,7 @@ impl Peers {
         silent
     }
 
-    /// Names the silent servers that were removed from the cluster.
+    /// Sets the silent servers that were removed from the cluster.
     pub(crate) fn set_lost(&self, lost: BTreeSet<ServerId>) {
         self.lost.store(Arc::new(lost));
     }
@@ -86,7 +90,7 @@ impl Peers {
         })
     }
 
-    /// Answers `request` of `group` in place of server `to`, if that is lost.
+    /// Replies to `request` of `group` in place of server `to`, if that server counts as lost.
     pub(super) fn answer_for_lost(
         &self,
         to: ServerId,
@@ -100,14 +104,14 @@ impl Peers {
         self.with_losses(|losses| losses.answer(to, group, &seat.member.status().members, request))?
     }
 
-    /// Makes the elections of `group` take servers that count as agreeing for online ones.
+    /// Adds the lost members of `group` to `liveness`, so that elections treat them as online.
     pub(super) fn stand_in(&self, group: u64, members: &Members, heard: &mut BTreeMap<ServerId, Heard>) {
         if self.is_rescuing() || self.lost.load().iter().any(|id| members.is_voter(*id)) {
             self.with_losses(|losses| losses.add_stand_ins(group, members, heard, self.now()));
         }
     }
 
-    /// Ends a rescue once every group has a quorum of its own, or after its time.
+    /// Ends a rescue once every local group has a real quorum, or after its timeout.
     pub(super) fn end_rescue(&self) {
         if self.rescue_until.load(Ordering::Acquire) > 0 && (!self.is_rescuing() || !self.has_stranded()) {
             self.rescue_until.store(0, Ordering::Release);

@@ -1,18 +1,18 @@
-//! Measures round trips with the servers' heartbeats, and decides whether this server's own link is the slow one. Timeouts adapt
-//! to slow links, so a leader behind a congested one would otherwise stay and slow down all its clients. Time is an argument.
+//! Measures round trips with the heartbeats, and detects when this server's own link is the slow one. Timeouts adapt to
+//! slow links, so a leader behind a congested link would otherwise keep leading and slow down all its clients.
 
 use std::time::Duration;
 
 use super::frames::Beat;
 
-/// Shortest round trip at which a link counts as slow.
+/// Round trip from which a link may count as slow.
 const SLOW: Duration = Duration::from_millis(500);
-/// How many times faster other servers have to reach each other.
+/// How many times faster the other servers must reach each other.
 const FACTOR: u32 = 4;
-/// Time for which both have to hold, so that a stall moves no leader.
+/// How long both conditions must hold, so that a brief stall moves no leader.
 const SUSTAINED: Duration = Duration::from_secs(3);
 
-/// A time for a heartbeat, where 0 means that there is none.
+/// Encodes a time for a heartbeat, where 0 means none.
 pub(super) fn to_wire(time: Option<Duration>) -> u64 {
     time.map_or(0, |time| {
         u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1)
@@ -23,7 +23,8 @@ pub(super) fn from_wire(ms: u64) -> Option<Duration> {
     (ms > 0).then(|| Duration::from_millis(ms))
 }
 
-/// The last heartbeat of one channel: when it was sent by the sender's clock, and when it arrived by this server's.
+/// The last heartbeat received on a channel: its send time by the sender's clock, and its arrival time by this
+/// server's.
 #[derive(Debug, Default)]
 pub(super) struct Echo(Option<(Duration, Duration)>);
 
@@ -32,14 +33,14 @@ impl Echo {
         self.0 = from_wire(beat.sent_ms).map(|sent| (sent, now));
     }
 
-    /// Adds the times to a heartbeat that is sent at `now`.
+    /// Sets the timestamps of a heartbeat that is sent at `now`.
     pub(super) fn stamp(&self, beat: &mut Beat, now: Duration) {
         let echo = |(sent, arrived): (Duration, Duration)| sent.saturating_add(now.saturating_sub(arrived));
         (beat.sent_ms, beat.echo_ms) = (to_wire(Some(now)), to_wire(self.0.map(echo)));
     }
 }
 
-/// The round trip that ends with `beat` at `now`.
+/// The round trip that `heartbeat` completes by arriving at `now`.
 pub(super) fn measure(beat: &Beat, now: Duration) -> Option<Duration> {
     from_wire(beat.echo_ms).map(|sent| now.saturating_sub(sent))
 }
@@ -48,7 +49,7 @@ pub(super) fn measure(beat: &Beat, now: Duration) -> Option<Duration> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoundTrips {
     pub(super) from_here: Duration,
-    /// The shortest one that it reports to any server.
+    /// The shortest round trip that the other server reports to any server.
     pub(super) best: Option<Duration>,
 }
 
@@ -62,7 +63,7 @@ pub(super) struct OwnLink {
 }
 
 impl OwnLink {
-    /// Takes the current measurements. Returns whether `is_slow` has changed.
+    /// Updates the state from the current measurements. Returns whether `is_slow` has changed.
     pub(super) fn update(&mut self, others: &[RoundTrips], now: Duration) -> bool {
         self.best = others.iter().map(|other| other.from_here).min();
         let is_slow_now = self.best.is_some_and(|own| {

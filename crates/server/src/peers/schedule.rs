@@ -1,4 +1,5 @@
-//! Heartbeats and elections of all groups that are hosted here, by one task. `Elections` decides what is due.
+//! One task that drives the heartbeats and elections of all local raft groups. [`Elections`] decides what is due for
+//! each group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,31 +13,30 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::Peers;
 
-/// Between two rounds.
 const ROUND: Duration = Duration::from_millis(50);
-/// Groups in which nothing happens are looked at in one of so many rounds.
+/// An idle group is checked only once in this many ticks.
 const CALM_ROUNDS: u64 = 5;
-/// The meta group, whose elections wait for no others.
+/// The meta group's elections never wait for those of other groups.
 const URGENT: u64 = 0;
 
-/// A hosted group.
+/// A raft group with a member on this server.
 #[derive(Debug)]
 pub(super) struct Seat {
     pub(super) group: u64,
     pub(super) member: Arc<Member>,
-    /// Earliest time at which the member starts an election, unless it has had a leader.
+    /// Earliest time at which the member may start an election, unless it has had a leader.
     pub(super) campaigns_from: Duration,
     pub(super) course: Mutex<Course>,
-    /// Requests of other members that are being answered.
+    /// Limits the concurrent calls from other members.
     pub(super) room: Semaphore,
 }
 
-/// State of a group at the last round.
+/// State of a group as of its last tick.
 #[derive(Debug)]
 pub(super) struct Course {
     elections: Elections,
     leads: bool,
-    /// Last entry and last commit, as of the last look, if the member may lack news of them.
+    /// The last log index and the commit index at the last check, if the member may be missing updates from its leader.
     stale: Option<(Option<LogIndex>, Option<LogIndex>)>,
 }
 
@@ -50,7 +50,7 @@ impl Course {
     }
 }
 
-/// Looks after all groups until the server ends.
+/// Ticks all groups for as long as the server runs.
 pub(super) async fn run(peers: Arc<Peers>) {
     let mut rounds = interval(ROUND);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -65,7 +65,7 @@ pub(super) async fn run(peers: Arc<Peers>) {
         let leads = round(&peers, |group| {
             have_changed || group % CALM_ROUNDS == count % CALM_ROUNDS
         });
-        // Others wait for nobody who says that it leads nothing.
+        // Announce a change at once, so that followers do not wait for a server that no longer leads their group.
         peers.leads.send_if_modified(|told| {
             let is_new = **told != *leads;
             if is_new {
@@ -76,7 +76,7 @@ pub(super) async fn run(peers: Arc<Peers>) {
     }
 }
 
-/// Has each group do its due work; gives the groups that are led from here.
+/// Runs the due heartbeats and elections. Returns the groups that this server leads.
 fn round(peers: &Peers, is_turn: impl Fn(u64) -> bool) -> Vec<u64> {
     let now = peers.now();
     let mut leads = Vec::new();

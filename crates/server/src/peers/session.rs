@@ -1,4 +1,4 @@
-//! The sending half of a raft channel: calls go out in order, and their answers come in any.
+//! The sending half of a raft channel. Calls are sent in order, and their replies may arrive in any order.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,12 +14,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use super::frames::{BODY_BYTES_MAX, Frame, Item, MESSAGE_BYTES_MAX};
 use super::pieces;
 
-/// Frames that may wait to be written.
+/// Maximum number of frames that wait to be written.
 const QUEUE: usize = 1024;
-/// Bytes that may wait to be written; a larger message goes when nothing else waits.
+/// Maximum size of the calls that wait to be written. A larger call is queued when no other call waits.
 const ROOM_KIB: usize = 16 << 10;
 
-/// A frame with the room it takes until it is written.
+/// A queued frame, with the share of the budget that it holds until it is written.
 struct Queued {
     frame: Frame,
     room: Option<OwnedSemaphorePermit>,
@@ -27,7 +27,7 @@ struct Queued {
 
 type Waiting = HashMap<u64, oneshot::Sender<io::Result<Bytes>>>;
 
-/// Which server opened a channel, and by which entrance.
+/// Which server opened a channel, and with which handshake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Dialled,
@@ -43,17 +43,17 @@ impl Role {
     }
 }
 
-/// Sends on an open channel.
+/// Sends frames on an open channel, and matches replies to calls.
 pub(super) struct Session {
     pub(super) role: Role,
     queue: mpsc::Sender<Queued>,
     room: Arc<Semaphore>,
     next: AtomicU64,
-    /// Calls without an answer; `None` when the connection has ended.
+    /// Calls that wait for a reply; `None` once the session is closed.
     waiting: Mutex<Option<Waiting>>,
 }
 
-/// Removes a call when its caller stops waiting.
+/// Removes a pending call when its caller stops waiting.
 struct Waits<'a>(&'a Session, u64);
 
 impl Drop for Waits<'_> {
@@ -69,7 +69,7 @@ fn lost() -> io::Error {
 }
 
 impl Session {
-    /// A connection whose frames are taken from the stream.
+    /// Returns the session, and the stream of frames to write to the connection.
     pub(super) fn new(role: Role) -> (Self, impl Stream<Item = Frame> + Send + 'static) {
         let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE);
         let session = Self {
@@ -98,27 +98,28 @@ impl Session {
         (session, frames)
     }
 
-    /// Queues something that has no answer; `false` when there is no room.
+    /// Queues a frame that expects no reply. Returns `false` if the queue is full.
     pub(super) fn say(&self, item: Item) -> bool {
         let frame = item.into();
         self.queue.try_send(Queued { frame, room: None }).is_ok()
     }
 
-    /// Sends the answer to the other server's call number `n`.
+    /// Sends the reply to one of the other server's calls.
     pub(super) async fn reply(&self, n: u64, answer: io::Result<Bytes>) {
         let item = Some(answer.map_or_else(|error| Item::Failed(error.to_string()), Item::Answer));
         let frame = Frame { n, item };
         let _ended = self.queue.send(Queued { frame, room: None }).await;
     }
 
-    /// Refuses the other server's call number `n`, unless that server does not read its answers.
+    /// Rejects one of the other server's calls. The error is dropped if the queue is full, because that server is not
+    /// reading.
     pub(super) fn refuse(&self, n: u64, why: &str) {
         let item = Some(Item::Failed(why.to_owned()));
         let frame = Frame { n, item };
         let _full = self.queue.try_send(Queued { frame, room: None });
     }
 
-    /// Sends `item` and waits for its answer. The caller limits the time.
+    /// Sends `item` and waits for the reply. The caller must apply a timeout.
     pub(super) async fn call(&self, item: Item) -> io::Result<Bytes> {
         let bytes = item.body_len();
         let bytes_max = if self.role.is_legacy() {
@@ -144,7 +145,7 @@ impl Session {
         answer.await.map_err(|_| lost())?
     }
 
-    /// Passes the answer to a call on.
+    /// Passes a received reply to its pending call.
     pub(super) fn answered(&self, n: u64, answer: io::Result<Bytes>) {
         let waits = self
             .waiting
@@ -156,12 +157,11 @@ impl Session {
         }
     }
 
-    /// Whether [`Self::end`] was called.
     pub(super) fn has_ended(&self) -> bool {
         self.waiting.lock().is_none()
     }
 
-    /// Fails all waiting and later calls. The channel closes at its next heartbeat.
+    /// Fails all pending and future calls. The channel closes at its next heartbeat tick.
     pub(super) fn end(&self) {
         let waiting = self.waiting.lock().take();
         drop(waiting);

@@ -1,4 +1,4 @@
-//! The open channels to all servers, and the choice of the one that takes a call.
+//! The open channels to all servers, and the choice of the channel for a call.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use natterjack_raft::member::{ServerId, Way};
 use super::frames::Hello;
 use super::session::{Role, Session};
 
-/// The channels to one incarnation of a server: at most one for each way and role.
+/// The channels to one incarnation of a server: at most one for each kind and role.
 struct Open {
     hello: Hello,
     sessions: Vec<(Way, Arc<Session>)>,
@@ -19,7 +19,7 @@ struct Open {
 pub(super) struct Sessions(HashMap<ServerId, Open>);
 
 impl Sessions {
-    /// Adds a channel to `peer`. It ends the one that it replaces, and all those from before that server restarted.
+    /// Adds a channel to `peer`. Closes the channel that it replaces, and all channels to an earlier incarnation.
     pub(super) fn insert(&mut self, peer: ServerId, hello: &Hello, way: Way, session: &Arc<Session>) {
         let open = self.0.entry(peer).or_insert_with(|| Open {
             hello: hello.clone(),
@@ -36,15 +36,15 @@ impl Sessions {
         open.sessions.push((way, Arc::clone(session)));
     }
 
-    /// Removes a channel that has ended.
+    /// Removes a channel that has closed.
     pub(super) fn remove(&mut self, peer: ServerId, session: &Arc<Session>) {
         if let Some(open) = self.0.get_mut(&peer) {
             open.sessions.retain(|(_, other)| !Arc::ptr_eq(other, session));
         }
     }
 
-    /// The channel for calls to `peer`. One that this server dialled comes first, so that where both servers can dial, answers do
-    /// not queue behind the other server's calls.
+    /// The channel for calls to `peer`. Prefers one that this server dialled, so that replies do not queue behind the
+    /// other server's calls when both servers can dial.
     pub(super) fn for_calls(&self, peer: ServerId, way: Way) -> Option<Arc<Session>> {
         let sessions = self.0.get(&peer)?.sessions.iter();
         let usable =
@@ -53,7 +53,7 @@ impl Sessions {
         Some(Arc::clone(best))
     }
 
-    /// The servers that this one is connected to by their legacy entrance.
+    /// The servers that this server has dialled with the legacy handshake.
     pub(super) fn legacy_servers(&self) -> impl Iterator<Item = &Hello> {
         let is_legacy = |(_, session): &(Way, Arc<Session>)| session.role == Role::LegacyDialled;
         let legacy = self
@@ -63,7 +63,7 @@ impl Sessions {
         legacy.map(|open| &open.hello)
     }
 
-    /// Ends the channels that `is_ended` selects by their role.
+    /// Closes the channels whose role `should_close` selects.
     pub(super) fn end(&self, is_ended: impl Fn(Role) -> bool) {
         let sessions = self.0.values().flat_map(|open| &open.sessions);
         for (_, session) in sessions.filter(|(_, session)| is_ended(session.role)) {

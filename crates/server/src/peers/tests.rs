@@ -1,4 +1,4 @@
-//! Servers in one process, joined by pipes, with members whose logs are in memory.
+//! Tests of the peer transport: servers in one process, connected by pipes, with raft logs in memory.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,7 +16,7 @@ use super::frames::Item;
 use super::session::{Role, Session};
 use super::*;
 
-/// A log that is durable at once and gone with its process.
+/// An in-memory log whose writes complete immediately.
 #[derive(Debug, Default)]
 struct MemoryLog(Mutex<(Extent, BTreeMap<LogIndex, Record>)>);
 
@@ -74,7 +74,7 @@ impl LogStorage for MemoryLog {
     }
 }
 
-/// Events that a member received.
+/// The state derived from a member's events.
 #[derive(Debug, Default)]
 struct Told {
     leads: Option<u64>,
@@ -122,7 +122,7 @@ async fn open(from: &Arc<Peers>, stream: DuplexStream, to: &str, way: Way) -> io
     client::open(from, stream, &identity(to), way, Role::Dialled).await
 }
 
-/// Connects each pair of servers, dialled by one side only.
+/// Connects each pair of servers. Only one side dials.
 async fn introduce(all: &[&Arc<Peers>]) {
     for (at, from) in all.iter().enumerate() {
         for to in &all[..at] {
@@ -188,7 +188,7 @@ impl Node {
     }
 }
 
-/// Proposes `body` to the leader until all members have it.
+/// Proposes `body` to the leader until all members have applied it.
 async fn commit(nodes: &[Node], body: &'static [u8]) {
     until("an entry is committed", || {
         for node in nodes {
@@ -230,7 +230,7 @@ async fn servers_ask_each_other() {
         body: body.into(),
     };
     assert!(a.ask(b.me(), ask(vec![1])).await.is_err(), "nobody is connected");
-    // The asking server has only accepted its channels.
+    // Only `b` dials, so `a` sends its requests on accepted channels.
     introduce(&[&a, &b]).await;
     let unanswered = a.ask(b.me(), ask(vec![1])).await.unwrap_err();
     assert!(unanswered.to_string().contains("nobody answers"), "{unanswered}");
@@ -278,7 +278,7 @@ async fn a_server_asks_for_votes_only_in_its_own_name() {
     let (node, caller) = (Node::start("a").await, peers(own("b")));
     introduce(&[&node.peers, &caller]).await;
     let (transport, to) = (caller.transport(7), node.peers.me());
-    // A request for a vote in term 1, whose ballot names server 9.
+    // A vote request for term 1 whose ballot names server 9.
     let forged = Bytes::from_static(&[0x12, 6, 0x1a, 4, 0x08, 1, 0x10, 9]);
     let refused = transport.call(to, forged, Way::Quick).await.unwrap_err();
     assert!(

@@ -1,4 +1,4 @@
-//! Turns a route or gateway connection into a raft channel, once its login has passed.
+//! Upgrades a route or gateway connection to a raft channel after a successful login.
 //!
 //! ```text
 //!   dialler:   TLS as for a route or gateway, then its CONNECT with `nj_raft_name`
@@ -18,10 +18,10 @@ use crate::conn::CloseReason;
 use crate::conn::io::stream::ByteStream;
 use crate::server_link::{Heard, Refused, ServerLink};
 
-/// The server at the other end of a connection, as its route or gateway handshake established it.
+/// The server at the other end of a connection, as established by the route or gateway handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// Its id, which is new at each start.
+    /// The server's id, which is new at each start.
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) cluster: String,
@@ -37,7 +37,7 @@ impl Identity {
         }
     }
 
-    /// Checks that `hello` comes from this server, and sets its cluster.
+    /// Checks that `hello` comes from the server with this identity, and sets its cluster.
     pub(super) fn bind(&self, mut hello: Hello) -> Result<Hello, String> {
         if hello.name != self.name || hello.server_id != self.id {
             let (claimed, name) = (&hello.name, &self.name);
@@ -50,7 +50,7 @@ impl Identity {
     }
 }
 
-/// A connection that has left the NATS protocol. Dropping this closes it.
+/// A connection that has switched from the NATS protocol to HTTP/2. Dropping this closes it.
 #[derive(Debug)]
 pub(super) struct Upgraded(ServerLink);
 
@@ -92,10 +92,10 @@ impl Upgraded {
     }
 }
 
-/// Reads the next INFO of a server that was dialled.
+/// Reads the next INFO from a dialled server.
 ///
 /// # Errors
-/// The server's refusal, or the reason why the connection ended.
+/// The server's `-ERR`, or the reason why the connection closed.
 pub(crate) async fn next_info(link: &mut ServerLink) -> io::Result<RouteInfo> {
     let deadline = clock::mono() + u64::try_from(GREETING_MAX.as_nanos()).unwrap_or(0);
     let late = Refused::silently(CloseReason::AuthenticationTimeout);
@@ -107,7 +107,7 @@ pub(crate) async fn next_info(link: &mut ServerLink) -> io::Result<RouteInfo> {
 }
 
 impl Peers {
-    /// Serves `link`, on which `caller` has logged in as a route or gateway and asked for a raft channel.
+    /// Serves `link`, on which `caller` has logged in as a route or gateway and requested a raft channel.
     pub(crate) async fn serve(self: &Arc<Self>, link: ServerLink, caller: Identity) {
         let label = link.conn.label();
         tracing::debug!("{label} - Raft channel of server {:?} accepted", caller.name);

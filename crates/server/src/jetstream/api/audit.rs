@@ -1,5 +1,5 @@
-//! Advisories of the API: created, updated and deleted streams, and every request with its answer. Made only if
-//! somebody subscribes.
+//! API advisories: stream actions, snapshots and restores, and the audit event of each request. They are built only if
+//! their subject has interest.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,10 +18,9 @@ use crate::jetstream::account::JsAccount;
 use crate::jetstream::wire::Wire;
 use crate::system;
 
-/// Subject that reports every request.
 const AUDIT: &str = "$JS.EVENT.ADVISORY.API";
 
-/// Describes the client of a request in advisories.
+/// Describes the client of a request for advisories.
 pub(super) fn client_info(conn: Option<&Conn>, account: &JsAccount) -> ClientInfo {
     let server = account.jetstream.host.name().to_owned();
     match conn {
@@ -38,23 +37,21 @@ pub(super) fn client_info(conn: Option<&Conn>, account: &JsAccount) -> ClientInf
     }
 }
 
-/// JSON of an unknown client.
+/// The `client` field for an unidentified client.
 pub(super) const UNKNOWN: &[u8] = b"{}";
-/// JSON for requests that are answered before their client is known.
+/// The `client` field for requests that are answered before their client is looked up.
 pub(super) const NOBODY: &[u8] = b"null";
 
-/// A request and its answer.
+/// A request and its response.
 pub(super) struct Exchange<'a> {
     /// Subject without the API prefix.
     pub(super) rest: &'a str,
-    /// The request.
     pub(super) body: &'a [u8],
-    /// The answer.
     pub(super) response: &'a [u8],
 }
 
-/// Counts and reports an answered request if JetStream is enabled. As on nats-server, message gets and consumer resets
-/// are exempt.
+/// Counts a handled request if JetStream is enabled, and publishes its audit event. As in nats-server, callers skip
+/// this for message gets and consumer resets.
 pub(super) fn answered(wire: &mut Wire, account: &JsAccount, request: &Request, response: &[u8]) {
     if account.is_enabled() {
         account.api_total.fetch_add(1, Ordering::Relaxed);
@@ -69,14 +66,14 @@ pub(super) fn answered(wire: &mut Wire, account: &JsAccount, request: &Request, 
     });
 }
 
-/// Counts a refused request if JetStream is enabled.
+/// Counts a failed request if JetStream is enabled.
 pub(super) fn refused(account: &JsAccount) {
     if account.is_enabled() {
         account.api_errors.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-/// Reports a request and its answer; `client` writes the client's fields.
+/// Publishes the audit event of a request. `client` writes the `client` field.
 pub(super) fn tell(wire: &mut Wire, told: &Exchange<'_>, client: impl FnOnce(&mut ObjectWriter<'_>)) {
     if !wire.wants_advisory(AUDIT.as_bytes()) {
         return;
@@ -93,11 +90,11 @@ pub(super) fn tell(wire: &mut Wire, told: &Exchange<'_>, client: impl FnOnce(&mu
         o.text("response", &String::from_utf8_lossy(told.response));
         o.omit("domain", &host.options().jetstream.domain);
     });
-    // nats-server sends this one with an empty reply subject.
+    // nats-server sends this advisory with an empty reply subject.
     wire.send(AUDIT.as_bytes(), Some(b""), &[], &json);
 }
 
-/// Reports a change of a stream; `what` is the verb in the subject, `action` the one in the text.
+/// Publishes a stream action advisory. `verb` goes into the subject, `action` into the body.
 pub(super) fn stream_action(wire: &mut Wire, account: &JsAccount, stream: &str, what: &str, action: &str) {
     let subject = format!("{ADVISORY_PREFIX}STREAM.{what}.{stream}");
     if !wire.wants_advisory(subject.as_bytes()) {
@@ -113,20 +110,16 @@ pub(super) fn stream_action(wire: &mut Wire, account: &JsAccount, stream: &str, 
     wire.advisory(subject.as_bytes(), &json);
 }
 
-/// A snapshot or restore in progress, for its advisories.
+/// Publishes the advisories of one snapshot or restore.
 pub(super) struct Backup {
-    /// Account of the stream.
     account: Arc<JsAccount>,
-    /// The stream.
     stream: String,
-    /// When it began.
     start: GoTime,
-    /// The client that asked for it.
+    /// The requesting client.
     client: ClientInfo,
 }
 
 impl Backup {
-    /// Begins a snapshot or restore of `stream` for `request`.
     pub(super) fn begun(account: &Arc<JsAccount>, stream: &str, request: &Request) -> Self {
         Self {
             account: Arc::clone(account),
@@ -136,7 +129,7 @@ impl Backup {
         }
     }
 
-    /// Reports the start of a snapshot, with the stream's state.
+    /// Publishes the start of a snapshot, with the stream's state.
     pub(super) fn snapshot_created(&self, wire: &mut Wire, state: &StreamState) {
         self.tell(wire, "snapshot_create", |o| {
             o.field("state", state);
@@ -144,7 +137,6 @@ impl Backup {
         });
     }
 
-    /// Reports the end of a snapshot.
     pub(super) fn snapshot_complete(&self, wire: &mut Wire) {
         self.tell(wire, "snapshot_complete", |o| {
             o.field("start", &self.start);
@@ -153,12 +145,11 @@ impl Backup {
         });
     }
 
-    /// Reports the start of a restore.
     pub(super) fn restore_created(&self, wire: &mut Wire) {
         self.tell(wire, "restore_create", |o| o.field("client", &self.client));
     }
 
-    /// Reports the end of a restore, successful or not.
+    /// Publishes the end of a restore, whether or not it succeeded.
     pub(super) fn restore_complete(&self, wire: &mut Wire, bytes: u64) {
         self.tell(wire, "restore_complete", |o| {
             o.field("start", &self.start);

@@ -1,4 +1,4 @@
-//! STREAM.SNAPSHOT and STREAM.RESTORE: checks the requests, which separate tasks carry out.
+//! STREAM.SNAPSHOT and STREAM.RESTORE: validates the request, and spawns a task for the transfer.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::jetstream::backup::{self, Packing, Wanted};
 use crate::jetstream::restore::{self, Incoming};
 use crate::spawn::aside;
 
-/// Requested size, bytes, within its bounds; 0 selects the default.
+/// Clamps a requested size in bytes; 0 selects the default.
 fn bounded(asked: i64, default: usize, least: usize, most: usize) -> usize {
     if asked == 0 {
         return default;
@@ -109,8 +109,8 @@ impl ApiTask {
     }
 }
 
-/// Receives the chunks, fills the stream, and answers the sender of the last one. If the chunks stop, nobody gets an
-/// answer.
+/// Receives the chunks, restores the stream, and sends the result to the last chunk's reply subject. Sends nothing if
+/// the chunks stop arriving.
 async fn take_back(
     account: &Arc<JsAccount>,
     config: StreamConfig,

@@ -1,4 +1,4 @@
-//! Reads the bodies of requests as nats-server does.
+//! Parses request bodies as nats-server does.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use natterjack_jsapi::{ApiError, errors, json};
 
 use super::Request;
 
-/// Requests, by nats-server's names, whose body may be empty.
+/// nats-server's names of the request types whose body may be empty.
 const MAY_BE_EMPTY: [&str; 8] = [
     "JSApiStreamTemplatesRequest",
     "JSApiStreamInfoRequest",
@@ -20,11 +20,12 @@ const MAY_BE_EMPTY: [&str; 8] = [
     "JSApiLeaderStepdownRequest",
 ];
 
-/// Size of a request from which parsing and checking may take milliseconds, bytes.
+/// Body size from which parsing and validation may take milliseconds.
 const LONG_BYTES_MIN: usize = 16 * 1024;
 
 impl Request {
-    /// Parses the body. A request that may be empty also accepts text that is not JSON.
+    /// Parses the body as nats-server's type `go_type`. Types whose body may be empty also accept text that is not
+    /// JSON.
     pub(super) fn parse<T: json::GoFields + Default>(
         &self,
         root: &'static str,
@@ -43,7 +44,7 @@ impl Request {
             .map_err(|why| self.invalid(&why))
     }
 
-    /// Refuses and logs an invalid body.
+    /// Logs an invalid body and returns its API error.
     fn invalid(&self, why: &impl Display) -> ApiError {
         let account = self
             .from
@@ -55,17 +56,17 @@ impl Request {
         errors::invalid_json(why)
     }
 
-    /// Parses a body as leniently as nats-server does for some requests.
+    /// Parses the body leniently even in strict mode, as nats-server does for some requests.
     pub(super) fn whole<T: json::GoFields + Default>(&self, root: &'static str) -> Result<T, ApiError> {
         json::from_whole(&self.body, root).map_err(|why| self.invalid(&why))
     }
 
-    /// Whether checking the request may take milliseconds.
+    /// Whether parsing and validation may take milliseconds.
     pub(super) const fn is_long(&self) -> bool {
         self.body.len() >= LONG_BYTES_MIN
     }
 
-    /// Bytes, as the mailbox counts them.
+    /// Bytes that the request counts for in the mailbox.
     pub(super) const fn weight(&self) -> usize {
         self.rest.len() + self.reply.len() + self.body.len() + 256
     }

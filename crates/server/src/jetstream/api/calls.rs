@@ -1,4 +1,4 @@
-//! Common parts of API calls: their stream and the form of their requests.
+//! Classifies API calls, and runs the checks that need no stream.
 
 pub(super) use natterjack_cluster::api::stream_of;
 use natterjack_jetstream::Form;
@@ -8,7 +8,7 @@ use natterjack_jsapi::{ApiCall, ApiError, errors};
 
 use super::Request;
 
-/// Calls that only a cluster can answer.
+/// Whether `call` needs clustered mode.
 pub(super) const fn clustered_only(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
@@ -22,7 +22,7 @@ pub(super) const fn clustered_only(call: &ApiCall<'_>) -> bool {
     )
 }
 
-/// Calls that hand a stream or consumer to another server.
+/// Whether `call` is a leader step-down of a stream or consumer.
 pub(super) const fn steps_down(call: &ApiCall<'_>) -> bool {
     matches!(
         call,
@@ -30,7 +30,7 @@ pub(super) const fn steps_down(call: &ApiCall<'_>) -> bool {
     )
 }
 
-/// A call that a stream's task answers.
+/// A call that the stream's task handles.
 #[derive(Debug)]
 pub(super) enum StreamCall {
     Info,
@@ -56,7 +56,7 @@ pub(super) struct CreateNames {
 }
 
 impl CreateNames {
-    /// The form of the request.
+    /// Which of the three create subjects was used.
     pub(super) fn form(&self) -> Form<'_> {
         match self.consumer.as_deref() {
             None => Form::Unnamed,
@@ -70,7 +70,7 @@ impl CreateNames {
 }
 
 impl StreamCall {
-    /// Converts `call` for the stream's task; `None` if that task does not answer it.
+    /// Returns `None` if the stream's task does not handle `call`.
     pub(super) fn new(call: &ApiCall<'_>) -> Option<Self> {
         Some(match *call {
             ApiCall::StreamInfo { .. } => Self::Info,
@@ -98,7 +98,7 @@ impl StreamCall {
         })
     }
 
-    /// Whether the call only reads, and must see all messages published before it.
+    /// Whether the call must see all messages that were published before it.
     pub(super) const fn is_read(&self) -> bool {
         matches!(
             self,
@@ -111,13 +111,12 @@ impl StreamCall {
         )
     }
 
-    /// Whether the call is about a single message.
     pub(super) const fn is_of_message(&self) -> bool {
         matches!(self, Self::GetMessage | Self::DeleteMessage)
     }
 }
 
-/// Checks a request as far as possible without the stream.
+/// Checks that the body is empty or present, as `call` requires.
 pub(super) fn check_before(request: &Request, call: &ApiCall<'_>) -> Result<(), ApiError> {
     let must_be_empty = matches!(
         call,
@@ -136,7 +135,7 @@ pub(super) fn check_before(request: &Request, call: &ApiCall<'_>) -> Result<(), 
     Ok(())
 }
 
-/// Checks a request that needs a higher API level, as far as nats-server does before it refuses the level.
+/// Runs the checks that nats-server performs before it rejects a request for its required API level.
 pub(super) fn check_before_level(
     request: &Request,
     call: &ApiCall<'_>,

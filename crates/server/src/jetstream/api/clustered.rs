@@ -1,5 +1,5 @@
-//! Creates, updates, lists and deletes streams in a cluster. The leader of the meta group decides. Waiting for other
-//! servers happens in separate tasks, so that it does not delay the next request.
+//! Creates, updates, lists and deletes streams in clustered mode, on the meta leader. Waiting for the streams' servers
+//! happens in spawned tasks, so that it does not delay the account's next request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,12 +27,12 @@ use crate::jetstream::stream::Stream;
 use crate::router::sub::Target;
 use crate::spawn::aside;
 
-/// Longest wait for the servers' stream infos.
+/// Timeout for another server's stream infos.
 const GATHER: Duration = Duration::from_secs(4);
-/// Longest wait for the leader of a created or updated stream.
+/// Timeout for a created or updated stream to have a leader.
 pub(super) const LEADER_MAX: Duration = Duration::from_secs(4);
 
-/// A request whose answer needs other servers.
+/// An API request that is answered outside the API task, usually after waiting for other servers.
 pub(super) struct Later {
     account: Arc<JsAccount>,
     group: Arc<MetaGroup>,
@@ -69,7 +69,7 @@ impl Later {
         self.answer(&out);
     }
 
-    /// The server of this cluster at which the requester awaits its answer.
+    /// The server of this cluster on which the requester subscribes to the response.
     fn requesters_server(&self) -> Option<ServerId> {
         if self.request.from.is_some() {
             return Some(self.group.peers.me());
@@ -81,7 +81,7 @@ impl Later {
         })
     }
 
-    /// Names or lists the consumers of the offline stream `group`, as its leader last told them.
+    /// Responds with the consumers of the offline stream `group`, using the names that its leader last reported.
     pub(super) fn offline_consumers(&self, group: u64) {
         let mut all = self.group.consumer_names.of(group).ok_or(errors::STREAM_OFFLINE);
         if let Ok(all) = &mut all {
@@ -94,8 +94,8 @@ impl Later {
         }
     }
 
-    /// Deletes the consumer `name` of stream `group`, which has no leader. Only a `replica` knows that it does not exist:
-    /// the names of an offline stream's consumers may be old.
+    /// Deletes the consumer `name` of the leaderless stream `group` by adding a tombstone. Only a local `replica` can
+    /// tell that the consumer does not exist: the cached names of an offline stream may be stale.
     pub(super) async fn doom(self, group: u64, name: String, replica: Option<Arc<Stream>>) {
         let (is_known, unknown) = match replica {
             Some(stream) => {
@@ -123,7 +123,7 @@ impl Later {
         self.finish(done);
     }
 
-    /// Answers with success or the error.
+    /// Responds with success or with the error.
     pub(super) fn finish(&self, done: Result<(), ApiError>) {
         match done {
             Ok(()) => self.succeed(),
@@ -137,8 +137,8 @@ impl Later {
         self.answer(&out);
     }
 
-    /// Has the stream's leader answer, once it has applied entry `index` of the meta group. As on nats-server, nobody
-    /// answers without a leader.
+    /// Asks the stream's leader to send the response once it has applied meta log entry `index`. As in nats-server,
+    /// there is no response without a leader.
     async fn served(self, assigned: Arc<Assigned>, index: u64, change: Changed) {
         let question = requests::SendInfo {
             account: self.account.account.name.to_string(),
@@ -157,7 +157,7 @@ impl Later {
         wire.lane.flush();
     }
 
-    /// Returns a moving stream to its previous servers.
+    /// Cancels a move, which returns the stream to its previous servers.
     async fn cancel_move(self, name: &str) -> Result<(), ApiError> {
         let assigned = listed(&self.account, &self.group, name)?;
         let index = moves::cancel(&*self.group, &assigned).await?;
@@ -166,7 +166,7 @@ impl Later {
         Ok(())
     }
 
-    /// Answers once all reachable servers have removed their replicas.
+    /// Responds once all reachable servers have removed their replicas.
     async fn gone(self, assigned: Arc<Assigned>, index: u64) {
         let question = requests::AwaitDeleted {
             group: assigned.group,
@@ -180,7 +180,7 @@ impl Later {
         self.succeed();
     }
 
-    /// Answers with a page of stream infos from the streams' leaders.
+    /// Responds with a page of stream infos, gathered from the streams' leaders.
     async fn list(self, at: Page, streams: Vec<Arc<Assigned>>) {
         let mut by_server: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for assigned in &streams {
@@ -211,7 +211,7 @@ impl Later {
         self.answer(&out);
     }
 
-    /// Answers with the account's usage on all servers.
+    /// Responds with the account's usage, summed over all servers.
     async fn info(self) {
         let info = self.group.account_info(&self.account).await;
         let mut out = Vec::new();
@@ -220,14 +220,14 @@ impl Later {
     }
 }
 
-/// A stream of an account in the meta group.
+/// Looks up the assignment of one of the account's streams.
 pub(super) fn listed(account: &JsAccount, group: &MetaGroup, name: &str) -> Result<Arc<Assigned>, ApiError> {
     let found = group.read(|registry| registry.stream(&account.account.name, name).cloned());
     found.ok_or(errors::STREAM_NOT_FOUND)
 }
 
 impl ApiTask {
-    /// Answers a call if the leader of the meta group is to; returns `false` for other calls.
+    /// Handles the calls that belong to the meta leader. Returns `false` for other calls.
     pub(super) async fn decide(
         &mut self,
         group: &Arc<MetaGroup>,
@@ -312,7 +312,7 @@ impl ApiTask {
             Ok::<_, ApiError>(config)
         })?;
         let assigned = self.stream_of_list(&later.group, name)?;
-        // First, since a refused update must leave the stream on its servers.
+        // Validate first, since a rejected update must not move the stream.
         later.group.check_with_leader(&assigned, &config).await?;
         let index = moves::update(&*later.group, &assigned, config, request.cluster.as_deref()).await?;
         let assigned = self.stream_of_list(&later.group, name)?;

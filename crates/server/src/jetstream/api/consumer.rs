@@ -1,4 +1,4 @@
-//! Requests that create, show, pause, reset and delete consumers.
+//! Consumer requests: create, info, list, delete, pause, unpin and reset. They run in the stream's task.
 
 use natterjack_jetstream::consumer::{Reason, check_group_name};
 use natterjack_jetstream::{Admitted, Command, Outcome, check_form};
@@ -21,7 +21,7 @@ pub(super) const CONSUMERS_MAX: u64 = 256;
 /// Length of generated names.
 const NAME_CHARS: usize = 8;
 
-/// Answers a create request whose stream does not exist.
+/// Returns the error for a create request whose stream does not exist. Errors in the request itself take precedence.
 pub(super) fn check_without_stream(
     request: &Request,
     stream: &str,
@@ -34,8 +34,8 @@ pub(super) fn check_without_stream(
     checked.err().unwrap_or(errors::STREAM_NOT_FOUND)
 }
 
-/// Answers CONSUMER.NAMES or CONSUMER.LIST with `all` consumers of a stream without a leader. A list names them as missing,
-/// since nobody serves them.
+/// Builds the CONSUMER.NAMES or CONSUMER.LIST response for `all` consumers of a leaderless stream. A list reports them
+/// as missing, since no server serves them.
 pub(super) fn unserved(
     request: &Request,
     kind: &str,
@@ -54,7 +54,7 @@ pub(super) fn unserved(
     Ok(out)
 }
 
-/// Parses an unpin request.
+/// Parses and validates an unpin request.
 pub(super) fn wanted_unpin(request: &Request) -> Result<Unpin, ApiError> {
     let wanted: Unpin = request.whole("JSApiConsumerUnpinRequest")?;
     if wanted.group.is_empty() {
@@ -64,26 +64,27 @@ pub(super) fn wanted_unpin(request: &Request) -> Result<Unpin, ApiError> {
     Ok(wanted)
 }
 
-/// Whether a mirror or source uses a consumer.
+/// Whether and how a mirror or source uses a consumer.
 #[derive(Debug, Clone, Copy)]
 enum Copies {
-    /// No.
+    /// An ordinary consumer.
     No,
-    /// With its own ephemeral consumer.
+    /// An ephemeral consumer created for the mirror or source.
     ByOwn,
-    /// With a durable one, which is reset to this sequence, or continues if that is 0.
+    /// A durable consumer, which is reset to this sequence, or continues if the sequence is 0.
     ByDurable(u64),
 }
 
 impl Asked {
-    /// Headers that identify the answering stream.
+    /// The header block that identifies this stream to a mirror or source.
     fn identity_block(&self, task: &StreamTask) -> Vec<u8> {
         let known = self.request.identity.as_deref().unwrap_or_default();
         let identity = task.group.identity_for(known);
         format!("NATS/1.0\r\n{}: {identity}\r\n\r\n", headers::STREAM_IDENTITY).into_bytes()
     }
 
-    /// Acknowledges what the requesting mirror or source has stored, if it means this stream. Returns whether it does.
+    /// Acknowledges the messages that the requesting mirror or source has stored, provided that the request has this
+    /// stream's identity. Returns whether it acknowledged.
     fn confirm_copied(&self, task: &mut StreamTask, id: u32) -> bool {
         let identity = self.request.identity.as_deref().unwrap_or_default();
         let copied = self
@@ -103,7 +104,7 @@ impl Asked {
         };
         match admitted {
             Admitted::Existing(id) => {
-                // nats-server treats it as a normal update.
+                // nats-server treats this as an update.
                 task.group
                     .consumers()
                     .advise_paused(id, clock::now(), &mut task.wire);
@@ -119,13 +120,13 @@ impl Asked {
         }
     }
 
-    /// Answers a create request. A mirror or source also gets the stream's identity, to notice when the stream was
-    /// created again.
+    /// Responds to a create request. A mirror or source also gets the stream's identity, so that it notices when the
+    /// stream is recreated.
     fn finish_create(self, task: &mut StreamTask, id: u32, copies: Copies) {
         if let Copies::ByDurable(start) = copies {
             self.confirm_copied(task, id);
             task.group.lend(id, start, clock::now());
-            // The answer shows the consumer before it delivers: a mirror skips all sequences up to `delivered`.
+            // Build the response before the consumer delivers: a mirror skips all sequences up to `delivered`.
             let done = self.created(task, id);
             let ticket = task.ticket(move |task, outcome| {
                 if let Outcome::Failed(why) = outcome {
@@ -180,7 +181,7 @@ impl Asked {
             .admit_consumer(wanted, &limits, name, clock::now(), &task.wire);
         let is_clustered = self.account.jetstream.group().is_some();
         match admitted {
-            // The stream does not know of the cluster, and takes one replica for a single server.
+            // The stream does not know that it is clustered, and mistakes one replica for a standalone server.
             Err(error)
                 if is_clustered && error.err_code == errors::STREAM_REPLICAS_NOT_SUPPORTED.err_code =>
             {
@@ -191,7 +192,7 @@ impl Asked {
     }
 
     fn created(&self, task: &mut StreamTask, id: u32) -> Result<Vec<u8>, ApiError> {
-        // The answer includes the interest in the deliver subject.
+        // The response includes the interest in the deliver subject, so update that first.
         task.settle_consumers();
         let info = task
             .group
@@ -200,7 +201,7 @@ impl Asked {
         Ok(self.shown(task, id, info))
     }
 
-    /// Formats the answer about a consumer, with its raft group in a cluster.
+    /// Encodes a consumer info response, with the consumer's raft group in clustered mode.
     fn shown(&self, task: &mut StreamTask, id: u32, info: ConsumerInfo) -> Vec<u8> {
         let mut out = Vec::new();
         match self.account.jetstream.group() {
@@ -226,7 +227,7 @@ impl Asked {
 
     pub(super) fn consumer_info(&self, task: &mut StreamTask, name: &str) -> Result<Vec<u8>, ApiError> {
         let id = Self::lookup(task, name)?;
-        // Requests of disconnected clients do not count as waiting.
+        // Pull requests of disconnected clients do not count as waiting.
         let now = clock::now();
         task.group.consumers().drop_deaf(id, now, &task.wire);
         let info = task
@@ -239,7 +240,7 @@ impl Asked {
             let reason =
                 |r: &Reason| serde_json::json!({"reason": r.name, "text": r.text, "advice": r.advice});
             let reasons: serde_json::Value = reasons.iter().map(reason).collect();
-            // Removes the closing brace: the info is an object with fields.
+            // Remove the closing brace to append a field. The info object is never empty.
             json.pop();
             json.extend_from_slice(format!(",\"reasons\":{reasons}}}").as_bytes());
         }
@@ -264,7 +265,7 @@ impl Asked {
         Ok(out)
     }
 
-    /// Answers with the consumers that a replica without a leader knows.
+    /// Lists the consumers that the local replica of a leaderless stream knows.
     pub(super) fn consumers_of_replica(&self, task: &mut StreamTask) -> Result<Vec<u8>, ApiError> {
         let seen = task.group.seen_consumers(clock::now());
         let mut all: Vec<String> = seen.into_iter().map(|seen| seen.info.name).collect();
@@ -353,9 +354,9 @@ impl Asked {
     }
 
     pub(super) fn consumer_reset(self, task: &mut StreamTask, name: &str) {
-        // Nobody answers for a missing consumer.
+        // A reset of a missing consumer gets no response.
         let Ok(id) = Self::lookup(task, name) else { return };
-        // A reset may start at the ack floor.
+        // A reset may start at the ack floor, so it needs the consumer's exact state.
         task.without_group(id, move |task| self.confirm_and_reset(task, id));
     }
 
@@ -363,7 +364,7 @@ impl Asked {
         if !self.request.has_level || !self.confirm_copied(task, id) {
             return self.reset(task, id);
         }
-        // The reset would overtake the acknowledgement, and make it void.
+        // Wait until the ack is durable. Otherwise the reset would overtake it and make it void.
         let ticket = task.ticket(move |task, outcome| match outcome {
             Outcome::Failed(why) => self.finish_reset(task, Err(errors::consumer_invalid_reset(why))),
             _ => self.reset(task, id),
@@ -393,14 +394,14 @@ impl Asked {
             response::reset_refused(&mut out, &error);
             out
         });
-        // The client checks whether this is the stream it meant.
+        // A client that sent a stream identity gets this stream's, to compare the two.
         let known = self.request.identity.as_ref();
         let block = known.map_or_else(Vec::new, |_| self.identity_block(task));
-        // nats-server sends this answer with an empty reply subject.
+        // nats-server sends this response with an empty reply subject.
         task.wire.respond(&self.request.reply, Some(b""), &block, &out);
     }
 
-    /// Sequence for a reset.
+    /// Validates a reset request, and returns the sequence to deliver next.
     fn wanted_reset(&self, task: &StreamTask, id: u32) -> Result<u64, ApiError> {
         if !self.request.has_level {
             return Err(errors::REQUIRED_API_LEVEL);

@@ -1,7 +1,7 @@
-//! Defers API requests while the group that answers them elects a leader.
+//! Defers API requests while the responsible raft group elects a leader.
 //!
-//! Every server receives each request. A member that knows of no live leader keeps it, answers it if it wins the election,
-//! and drops it if another one does.
+//! Every server receives each request. A member that knows of no live leader queues the request, handles it if it wins
+//! the election, and drops it if another member wins.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,12 +15,12 @@ use super::{ApiTask, Request};
 use crate::clock;
 use crate::jetstream::meta::MetaGroup;
 
-/// Longest wait for a leader, nanoseconds. Official clients give up after 5 s.
+/// How long a request is deferred. Official clients time out after 5 s.
 const WAIT_NS: u64 = 4_000_000_000;
-/// Most deferred requests of an account, and the largest body of one in bytes. Others get no answer.
+/// Limits of deferred requests: their number per account, and the size of one body. Requests beyond them are dropped.
 const REQUESTS_MAX: usize = 1024;
 const BODY_BYTES_MAX: usize = 16 * 1024;
-/// Interval of checks whether an election has ended.
+/// Interval at which deferred requests check whether their election has ended.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Deferred requests with their deadlines, oldest first.
@@ -34,7 +34,7 @@ enum Electing {
 }
 
 impl ApiTask {
-    /// The group that would answer `call`, if this server is a member and knows of no leader that serves.
+    /// Returns the group responsible for `call`, if this server is a member of it and knows of no live leader.
     fn electing(&self, meta: &MetaGroup, call: &ApiCall<'_>) -> Option<Electing> {
         // The new leader must not repeat the step-down that caused the election.
         if is_unknown(call) || steps_down(call) || meta.peers.is_removed() {
@@ -64,7 +64,7 @@ impl ApiTask {
     pub(super) fn defer(&mut self, meta: &MetaGroup, request: &Request, call: &ApiCall<'_>) {
         let fits = self.deferred.len() < REQUESTS_MAX && request.body.len() <= BODY_BYTES_MAX;
         if fits && self.electing(meta, call).is_some() {
-            // Releases its share of the API queue, so that requests about other streams are not slowed down.
+            // Drop the request's share of the API queue, so that it does not throttle requests about other streams.
             let request = Request {
                 claim: None,
                 ..request.clone()
@@ -73,7 +73,7 @@ impl ApiTask {
         }
     }
 
-    /// Handles the deferred requests whose election has ended or whose time is over.
+    /// Handles the deferred requests whose election has ended or whose deadline has passed.
     pub(super) async fn serve_deferred(&mut self) {
         let Some(meta) = self.account.jetstream.group().cloned() else {
             return;
@@ -85,7 +85,7 @@ impl ApiTask {
             match self.electing(&meta, &call) {
                 None => self.serve(&request).await,
                 Some(_) if clock::mono() < until_ns => self.deferred.push_back((request, until_ns)),
-                // As on nats-server, a restore gets no answer without a leader.
+                // As in nats-server, a restore gets no response without a meta leader.
                 Some(Electing::Meta) if !matches!(call, ApiCall::StreamRestore { .. }) => {
                     self.refuse(&request, call.response(), &errors::CLUSTER_NOT_AVAIL);
                 }

@@ -1,4 +1,4 @@
-//! Requests that change the servers of a stream: step-downs and the removal of servers from streams.
+//! Requests that change the leader or the peers of a stream or consumer: step-down, peer removal and evacuation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::jetstream::stream::Stream;
 use crate::jetstream::stream_task::ServedBy;
 
 impl ApiTask {
-    /// Answers calls that change a stream's leader or servers; returns `false` for other calls.
+    /// Handles the calls that change a leader or peers. Returns `false` for other calls.
     pub(super) async fn regroup(
         &mut self,
         group: &Arc<MetaGroup>,
@@ -61,7 +61,8 @@ impl ApiTask {
         true
     }
 
-    /// Carries out a step-down in its own task: this server has to answer other requests until it has handed over.
+    /// Runs a step-down in a separate task, since this server must keep handling requests until the handover is
+    /// complete.
     fn step_down(
         &self,
         group: &Arc<MetaGroup>,
@@ -82,22 +83,22 @@ impl ApiTask {
     }
 }
 
-/// Reads a step-down. As on nats-server, callers do so only for a stream or consumer that exists and has replicas.
+/// Parses a step-down request. As in nats-server, callers do so only for a stream or consumer that exists and is
+/// replicated.
 fn wanted_step_down(account: &JsAccount, request: &Request) -> Result<StepDown, ApiError> {
     request.parse("JSApiLeaderStepdownRequest", account.strict())
 }
 
-/// The servers of a consumer whose stream this server leads.
+/// Placement of a consumer whose stream this server leads.
 struct ConsumerServers {
     stream: Arc<Stream>,
     id: u32,
-    /// Servers of the stream.
+    /// Peers of the stream.
     members: BTreeSet<u64>,
-    /// Members of the consumer's own group. Without one, all servers of the stream have its state.
+    /// Peers of the consumer's own raft group. Without such a group, all peers of the stream have its state.
     own: Option<BTreeSet<u64>>,
-    /// Number of replicas that the consumer asks for.
     copies: usize,
-    /// The server that serves it; 0 during a hand-over.
+    /// The server that serves the consumer; 0 during a handover.
     leader: u64,
 }
 
@@ -127,7 +128,7 @@ impl ConsumerServers {
         })
     }
 
-    /// Whether `server` is shown as one of the consumer's while `leader` serves it.
+    /// Whether the consumer's info lists `server` as a peer while `leader` serves it.
     fn shows(&self, leader: u64, server: u64) -> bool {
         consumer_servers(&self.members, Some(leader), self.copies).contains(&server)
     }
@@ -137,7 +138,7 @@ impl ConsumerServers {
     }
 }
 
-/// Hands a consumer to another server.
+/// Hands a replicated consumer over to another server.
 async fn consumer_step_down(
     account: &JsAccount,
     group: &MetaGroup,
@@ -155,7 +156,7 @@ async fn consumer_step_down(
     Ok(())
 }
 
-/// Takes a consumer that has fewer replicas than its stream off a server.
+/// Moves a consumer off `peer`. This needs a consumer with fewer replicas than its stream.
 async fn remove_consumer_peer(
     account: &JsAccount,
     group: &MetaGroup,
@@ -187,7 +188,7 @@ async fn remove_consumer_peer(
     Ok(())
 }
 
-/// Name or id of the server that a stream or consumer is to leave.
+/// Parses the name or id of the peer to remove.
 fn wanted_peer(account: &JsAccount, request: &Request, call: &ApiCall<'_>) -> Result<String, ApiError> {
     let root = match call {
         ApiCall::StreamPeerEvacuate { .. } => "JSApiStreamEvacuatePeerRequest",
@@ -201,7 +202,7 @@ fn wanted_peer(account: &JsAccount, request: &Request, call: &ApiCall<'_>) -> Re
         .ok_or(errors::BAD_REQUEST)
 }
 
-/// Hands the leadership of a stream to another server, and waits until that serves.
+/// Transfers the leadership of a stream, and waits until the new leader serves it.
 async fn step_down(
     account: &JsAccount,
     group: &MetaGroup,
@@ -221,7 +222,7 @@ async fn step_down(
     Ok(())
 }
 
-/// Replaces a server of a stream by another one.
+/// Replaces one peer of a stream with another server.
 async fn replace_peer(
     account: &JsAccount,
     group: &MetaGroup,
@@ -239,11 +240,11 @@ async fn replace_peer(
 }
 
 impl MetaGroup {
-    /// Replaces the server that `wanted` names, or else the first one, in a stream. Without a replacement in its
-    /// cluster the whole stream goes to another one.
+    /// Moves a stream off the server named in `params`, or off its first peer. If its cluster has no replacement, the
+    /// whole stream moves to another cluster.
     ///
     /// # Errors
-    /// Reason why the server stays, in nats-server's words.
+    /// nats-server's error for why the stream cannot move.
     pub(super) async fn take_off(&self, assigned: &Assigned, wanted: &Move) -> Result<(), ApiError> {
         let server = if wanted.server.is_empty() {
             assigned.members.first().copied()
@@ -254,7 +255,7 @@ impl MetaGroup {
         moves::move_off(self, assigned, server, &wanted.tags).await
     }
 
-    /// The server that a move names, if it is in the cluster and domain that the move names too.
+    /// Finds the server named in a move request. It must also match the request's cluster and domain.
     fn server_to_leave(&self, wanted: &Move) -> Option<u64> {
         let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
         let peer = self
@@ -265,7 +266,8 @@ impl MetaGroup {
         (fits(&wanted.cluster, &peer.cluster) && fits(&wanted.domain, self.domain())).then_some(peer.id)
     }
 
-    /// The info from a stream's leader, once it has applied the last change of the stream.
+    /// Returns the stream info from the stream's leader, once that leader has applied the latest change of the
+    /// assignment.
     ///
     /// # Errors
     /// 10008 without a leader.

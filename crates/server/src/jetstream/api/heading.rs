@@ -1,16 +1,16 @@
-//! Reads the headers of a request.
+//! Reads the request headers that mirrors and sources send.
 
 use natterjack_jetstream::source::COPIED;
 use natterjack_jsapi::headers;
 use natterjack_proto::Headers;
 
-/// Identity of the stream that the client means, from a header.
+/// The identity of the stream that the requester expects.
 pub(super) fn identity(block: &[u8]) -> Option<String> {
     let said = Headers::new(block).get(headers::STREAM_IDENTITY);
     said.map(|text| String::from_utf8_lossy(text).into_owned())
 }
 
-/// Last sequence whose copy a mirror or source has stored, from a header.
+/// The last sequence that the requesting mirror or source has stored.
 pub(super) fn copied(block: &[u8]) -> Option<u64> {
     let text = Headers::new(block).get(COPIED)?;
     std::str::from_utf8(text).ok()?.parse().ok()

@@ -1,4 +1,4 @@
-//! STREAM.NAMES and STREAM.LIST.
+//! STREAM.NAMES and STREAM.LIST on a standalone server, and paging for all lists.
 
 use std::sync::Arc;
 
@@ -65,10 +65,10 @@ impl ApiTask {
         self.answer_names(request, kind, &all, wanted.offset);
     }
 
-    /// Answers with a page of names.
+    /// Responds with a page of stream names.
     pub(super) fn answer_names(&mut self, request: &Request, kind: &str, all: &[String], offset: i64) {
         let (at, names) = page(all, offset, NAMES_MAX);
-        // nats-server writes `null` for an empty page, but in a cluster only if no stream matches.
+        // nats-server writes `null` for an empty page; in clustered mode only if no stream matches at all.
         let has_list = !all.is_empty() && self.account.jetstream.is_clustered();
         let names = Some(names).filter(|names| has_list || !names.is_empty());
         let mut out = Vec::new();

@@ -8,7 +8,7 @@ use natterjack_jsapi::{ApiError, GoTime, errors};
 use super::{Asked, Request};
 use crate::jetstream::stream_task::StreamTask;
 
-/// Parses a STREAM.MSG.GET request, and refuses one that no stream could answer.
+/// Parses a STREAM.MSG.GET request, and runs the checks that need no stream.
 pub(super) fn wanted_message(request: &Request, strict: bool) -> Result<MsgGet, ApiError> {
     let mut wanted: MsgGet = request.parse("JSApiMsgGetRequest", strict)?;
     let several = wanted.batch > 0 || wanted.max_bytes > 0;
@@ -21,8 +21,7 @@ pub(super) fn wanted_message(request: &Request, strict: bool) -> Result<MsgGet, 
 }
 
 impl Asked {
-    /// Answers with a message. The audit advisory does not have its content, and like nats-server the API does not
-    /// count the request.
+    /// Responds with a stored message. As in nats-server, a successful get is neither counted nor audited.
     pub(super) fn get_message(&self, task: &mut StreamTask) {
         match self.find_message(task) {
             Ok(found) => task.wire.answer(&self.request.reply, &found),
@@ -61,7 +60,7 @@ impl Asked {
             if config.sealed || config.deny_delete || config.num_replicas > 1 {
                 return self.finish(task, Err(error));
             }
-            // As on nats-server, a missing message counts as an API error only in a replicated stream.
+            // As in nats-server, a missing message counts as an API error only for a replicated stream.
             let refused = self.refusal(&error);
             return self.tell(task, &[], &refused);
         }

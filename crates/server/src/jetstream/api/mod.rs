@@ -1,6 +1,9 @@
-//! The JetStream API of an account. Requests are handled in order: parsed, checked by `natterjack-jetstream`, and
-//! answered in nats-server's words. A stream's task answers requests about it, in the same order; creating, updating
-//! and deleting streams happens here, one after the other.
+//! The JetStream API of an account. One task per account takes the requests in order, validates them with
+//! `natterjack-jetstream`, and responds as nats-server does.
+//!
+//! That task creates, updates and deletes streams itself, one at a time. It passes other requests about a stream to the
+//! stream's task, which preserves their order. In clustered mode every server receives each request, and `cluster_role`
+//! picks the one that responds.
 
 mod account;
 mod audit;
@@ -49,36 +52,35 @@ use crate::router::message::Routed;
 use crate::router::sub::Service;
 use crate::spawn::aside;
 
-/// Calls that only a stream's own subscriptions answer.
+/// Calls that the streams' own subscriptions handle.
 const SERVED_ELSEWHERE: [&[u8]; 2] = [b"CONSUMER.MSG.NEXT.", b"DIRECT.GET."];
-/// Bytes of unanswered requests from which their publishers have to wait.
+/// Bytes of unanswered requests above which their publishers are throttled.
 const REQUEST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// One request.
+/// An API request.
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     /// Subject without the API prefix.
     rest: String,
-    /// Where the answer goes.
     reply: Vec<u8>,
-    /// Its body.
     body: Vec<u8>,
-    /// Whether this server has the API level that the request needs.
+    /// Whether this server supports the API level that the request requires.
     has_level: bool,
-    /// Identity of the stream that the client means: mirrors and sources send one they know.
+    /// Identity of the stream that a mirror or source expects, if it knows one.
     identity: Option<String>,
-    /// Last sequence whose copy the requesting mirror or source has stored.
+    /// Last sequence that the requesting mirror or source has stored.
     copied: Option<u64>,
-    /// The client that asks.
+    /// The requesting client, if it is connected to this server.
     from: Option<Arc<Conn>>,
-    /// Cluster of the client, if it is another one.
+    /// The requester's cluster, if it is not this one.
     cluster: Option<String>,
-    /// Counts it at the API's gate while any task keeps a copy.
+    /// Counts the request against the API queue's limit for as long as any task holds a copy.
     claim: Option<Arc<Claim>>,
 }
 
 impl Request {
-    /// A request that is answered elsewhere: by the server that forwards it, or by the system account's API.
+    /// A request without a reply subject, whose response the caller sends: the forwarding server or the system
+    /// account's API.
     const fn passed_on(rest: String, body: Vec<u8>) -> Self {
         Self {
             rest,
@@ -103,7 +105,7 @@ pub(super) struct Api {
 }
 
 impl Api {
-    /// Creates the subscription, and the mailbox of its task.
+    /// Creates the service, and the mailbox that its task reads.
     pub(super) fn new(account: &Arc<JsAccount>) -> (Self, Arc<Mailbox<Requests>>) {
         let mailbox = Arc::new(Mailbox::new(REQUEST_BYTES_MAX));
         let service = Self {
@@ -114,7 +116,7 @@ impl Api {
         (service, mailbox)
     }
 
-    /// Whether another account or a hub answers, because this one has no JetStream of its own.
+    /// Whether another account or a hub handles the requests, because this account has no JetStream of its own.
     fn is_answered_elsewhere(&self) -> bool {
         let (account, host) = (&self.account.account, &self.account.jetstream.host);
         let uses_hub = || {
@@ -135,7 +137,7 @@ impl Service for Api {
         }
         let request = Request {
             rest: String::from_utf8_lossy(rest).into_owned(),
-            // Without a reply subject, the request is still carried out.
+            // A request without a reply subject is still executed.
             reply: message.reply.unwrap_or_default().to_vec(),
             body: message.payload().to_vec(),
             has_level: has_api_level(message.headers()),
@@ -158,7 +160,7 @@ impl Service for Api {
     }
 }
 
-/// Answers requests until the server ends.
+/// Runs the account's API task until it is aborted.
 pub(super) async fn serve(account: Arc<JsAccount>, mailbox: Arc<Mailbox<Requests>>) {
     let mut task = ApiTask {
         wire: account.wire(),
@@ -206,7 +208,7 @@ impl ApiTask {
         let Some(call) = ApiCall::parse(&request.rest) else {
             return moves::move_own(&self.account, request).await;
         };
-        // As on nats-server. Otherwise a republished message or a publish ack could reset a consumer.
+        // As in nats-server. Otherwise a republished message or a publish ack could reset a consumer.
         if request.reply.is_empty() && matches!(call, ApiCall::ConsumerReset { .. }) {
             return;
         }
@@ -220,17 +222,17 @@ impl ApiTask {
         self.wire.lane.flush();
     }
 
-    /// Answers a call that this server is responsible for; `group` is the meta group, if there is one.
+    /// Handles a call that this server is responsible for. `meta` is `None` on a standalone server.
     async fn serve_here(&mut self, request: &Request, call: &ApiCall<'_>, group: Option<&Arc<MetaGroup>>) {
         let kind = call.response();
-        // On nats-server the consumer itself handles its reset, so without JetStream nobody answers.
+        // In nats-server the consumer itself subscribes to its reset, so there is no response without JetStream.
         let resets = matches!(call, ApiCall::ConsumerReset { .. });
         if !request.has_level && !resets {
             let read = check_before_level(request, call, self.account.strict());
             let error = read.err().unwrap_or(errors::REQUIRED_API_LEVEL);
             self.refuse(request, kind, &error);
         } else if !self.account.is_enabled() {
-            // nats-server looks for the stream of a step-down before it looks at the account.
+            // For a step-down, nats-server checks the stream before the account.
             if steps_down(call) {
                 self.refuse(request, kind, &errors::STREAM_NOT_FOUND);
             } else if !resets {
@@ -265,7 +267,7 @@ impl ApiTask {
         }
     }
 
-    /// Passes a call about one stream to its task.
+    /// Passes a call about one stream to that stream's task.
     fn hand_over(&mut self, request: &Request, call: &ApiCall<'_>) {
         let (Some(name), Some(handed)) = (stream_of(call), StreamCall::new(call)) else {
             return;
@@ -312,13 +314,12 @@ impl ApiTask {
         self.answer(request, &out);
     }
 
-    /// Answers a request.
+    /// Sends a response and records it for auditing.
     fn answer(&mut self, request: &Request, json: &[u8]) {
         self.wire.answer(&request.reply, json);
         audit::answered(&mut self.wire, &self.account, request, json);
     }
 
-    /// A stream by name.
     fn stream(&self, name: &str) -> Option<Arc<Stream>> {
         self.account.stream(name)
     }
@@ -338,7 +339,7 @@ fn encode_error(out: &mut Vec<u8>, kind: &str, error: &ApiError) {
     }
 }
 
-/// A request that a stream's task handles.
+/// An API request that is handled in a stream's task.
 struct Asked {
     account: Arc<JsAccount>,
     request: Request,
@@ -346,7 +347,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Answers in a separate task if that may take long, because of a large request or stream.
+    /// Handles the call, in `run_blocking` if a large request or stream can make it slow.
     fn answer_aside(self, call: StreamCall, task: &mut StreamTask) {
         let is_long = !call.is_of_message() && task.group.store().state().msgs >= LONG_MESSAGES_MIN;
         aside(is_long || self.request.is_long(), || self.answer(call, task));
@@ -372,7 +373,7 @@ impl Asked {
         self.finish(task, done);
     }
 
-    /// Answers a call that only reads, at a replica of a stream without a quorum.
+    /// Answers an info or list call from the local replica of a stream that has lost its quorum.
     fn answer_from_replica(self, call: &StreamCall, task: &mut StreamTask) {
         let done = match call {
             StreamCall::Info => self.stream_info(task),
@@ -381,12 +382,12 @@ impl Asked {
         self.finish(task, done);
     }
 
-    /// Answers with the result or the error; [`Self::finish_with`] adds headers.
+    /// Responds with the result or the error.
     fn finish(&self, task: &mut StreamTask, done: Result<Vec<u8>, ApiError>) {
         self.finish_with(task, &[], done);
     }
 
-    /// Answers with the result and `headers`, or with the error alone.
+    /// Responds with the result and `headers`, or with the error alone.
     fn finish_with(&self, task: &mut StreamTask, headers: &[u8], done: Result<Vec<u8>, ApiError>) {
         let headers = if done.is_ok() { headers } else { &[] };
         let out = done.unwrap_or_else(|error| {
@@ -396,7 +397,7 @@ impl Asked {
         self.tell(task, headers, &out);
     }
 
-    /// Formats an error for this kind of request.
+    /// Encodes an error as this request's response type.
     fn refusal(&self, error: &ApiError) -> Vec<u8> {
         let mut out = Vec::new();
         encode_error(&mut out, self.kind, error);

@@ -1,5 +1,5 @@
-//! ACCOUNT.STREAM.MOVE and ACCOUNT.STREAM.CANCEL_MOVE. The system account may send them for any stream, and other accounts
-//! for their own. Only the leader of the meta group answers.
+//! ACCOUNT.STREAM.MOVE and ACCOUNT.STREAM.CANCEL_MOVE. The system account may send them for any stream, other accounts
+//! only for their own. Only the meta leader responds.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::clustered::Later;
 use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{Changed, MetaGroup};
 
-/// A call that moves a stream off a server, or cancels that.
+/// A call that moves a stream off a server, or cancels a move.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MoveCall<'a> {
     account: &'a str,
@@ -21,7 +21,7 @@ pub(super) struct MoveCall<'a> {
 }
 
 impl<'a> MoveCall<'a> {
-    /// Reads a subject without the API prefix; `None` for other calls.
+    /// Parses a subject without the API prefix. Returns `None` for other calls.
     pub(super) fn parse(rest: &'a str) -> Option<Self> {
         let (verb, names) = rest.strip_prefix("ACCOUNT.STREAM.")?.split_once('.')?;
         let (account, stream) = names.split_once('.')?;
@@ -33,7 +33,7 @@ impl<'a> MoveCall<'a> {
         })
     }
 
-    /// The `type` suffix of its response.
+    /// The `type` suffix of the response.
     pub(super) const fn response(self) -> &'static str {
         if self.cancels {
             "stream_cancel_move_response"
@@ -51,10 +51,10 @@ impl<'a> MoveCall<'a> {
         }
     }
 
-    /// Has the meta group commit the change. Gives the number of the stream's group.
+    /// Commits the change to the meta group. Returns the stream's group id.
     ///
     /// # Errors
-    /// Reason why the stream keeps its servers, in nats-server's words.
+    /// nats-server's error for why the placement cannot change.
     pub(super) async fn commit(
         self,
         group: &MetaGroup,
@@ -73,7 +73,7 @@ impl<'a> MoveCall<'a> {
     }
 }
 
-/// Answers a request if it is about the move of one of the streams of `account`.
+/// Handles `request` if it moves one of the streams of `account` or cancels such a move.
 pub(super) async fn move_own(account: &Arc<JsAccount>, request: &Request) {
     let call = MoveCall::parse(&request.rest).filter(|call| call.account == &*account.account.name);
     let group = account.jetstream.group().filter(|group| group.leads());

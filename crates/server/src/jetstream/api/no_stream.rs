@@ -1,4 +1,4 @@
-//! Answers requests about missing streams. Like nats-server it first reports errors of the request itself.
+//! Responses to requests about missing streams. As in nats-server, errors in the request itself take precedence.
 
 use natterjack_jsapi::request::{ConsumerList, MsgDelete, Pause, StreamInfoRequest};
 use natterjack_jsapi::response::{self, Page};
@@ -15,7 +15,7 @@ fn parsed<T: json::GoFields + Default>(
     request.parse::<T>(root, strict).map(drop)
 }
 
-/// Error for `call` when its stream does not exist; `None` for no answer.
+/// The error for `call` if its stream does not exist; `None` if it gets no response.
 pub(super) fn answer(request: &Request, call: &ApiCall<'_>, strict: bool) -> Option<ApiError> {
     if let (Some(stream), Some(StreamCall::CreateConsumer(names))) = (stream_of(call), StreamCall::new(call))
     {
@@ -37,7 +37,7 @@ pub(super) fn answer(request: &Request, call: &ApiCall<'_>, strict: bool) -> Opt
     Some(checked.err().unwrap_or(errors::STREAM_NOT_FOUND))
 }
 
-/// Answer to CONSUMER.LIST in a cluster, where nats-server reports no missing stream.
+/// The CONSUMER.LIST response in clustered mode, where nats-server does not report a missing stream.
 pub(super) fn empty_consumer_list(kind: &str) -> Vec<u8> {
     let at = Page {
         total: 0,

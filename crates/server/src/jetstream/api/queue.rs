@@ -1,6 +1,6 @@
-//! Queue of API requests, and its limit. Normally a client with too many requests is slowed down. With a configured
-//! limit, the whole queue is dropped when it is reached, and only the system account gets an advisory (jetstream_api.go
-//! `apiDispatch`).
+//! The queue of API requests. By default a client that sends too many requests is throttled. If a limit is configured
+//! and reached, all queued requests of that kind (info or other) are dropped, and the system account gets an advisory
+//! (jetstream_api.go `apiDispatch`).
 
 use std::sync::Arc;
 
@@ -17,16 +17,14 @@ use crate::mailbox::Pile;
 /// Subject of the advisory about dropped requests.
 const LIMIT_REACHED: &str = "$JS.EVENT.ADVISORY.API.LIMIT_REACHED";
 
-/// Work for the API's task.
+/// An item for the API task.
 #[derive(Debug)]
 pub(super) enum Waiting {
-    /// A request.
     Call(Request),
-    /// A message whose stream must be created first.
+    /// A message on a template's subject whose stream must be created first.
     PendingPublish(PendingPublish),
 }
 
-/// Queued requests.
 #[derive(Debug, Default)]
 pub(in crate::jetstream) struct Requests {
     waiting: Vec<Waiting>,
@@ -40,25 +38,24 @@ impl Pile for Requests {
     }
 }
 
-/// Requests that were dropped without an answer.
+/// Requests that were dropped without a response.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Dropped {
     requests: usize,
-    /// Bytes, as the mailbox counts them.
+    /// Bytes that they counted for in the mailbox.
     pub(super) bytes: usize,
     infos: bool,
 }
 
-/// Limits of the queue; `None` for as many as the mailbox takes.
+/// Maximum numbers of queued requests; `None` leaves only the mailbox's byte limit.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
     calls: Option<usize>,
-    /// Limit of info requests.
     infos: Option<usize>,
 }
 
 impl Limits {
-    /// Configured limits. The one for all requests also applies to info requests without their own.
+    /// Reads the configured limits. The info limit defaults to the general one.
     pub(super) fn of(options: &Options) -> Self {
         let options = &options.jetstream;
         Self {
@@ -68,7 +65,7 @@ impl Limits {
     }
 }
 
-/// Verbs of info requests, which have their own queue in nats-server.
+/// Subject prefixes of info requests, which have a separate queue in nats-server.
 const INFOS: [&str; 8] = [
     "INFO",
     "STREAM.NAMES",
@@ -80,18 +77,16 @@ const INFOS: [&str; 8] = [
     "CONSUMER.LIST.",
 ];
 
-/// Whether this is an info request.
 fn asks(request: &Request) -> bool {
     INFOS.iter().any(|verb| request.rest.starts_with(verb))
 }
 
 impl Requests {
-    /// Queues a message whose stream must be created.
     pub(super) fn create_stream_for(&mut self, pending: PendingPublish) {
         self.waiting.push(Waiting::PendingPublish(pending));
     }
 
-    /// Queues a request. At the limit, drops all requests of its kind, and returns what was dropped.
+    /// Queues a request. If that reaches the limit, drops all requests of its kind. Returns what was dropped.
     pub(super) fn take_in(&mut self, request: Request, limits: Limits) -> Dropped {
         let infos = (limits.calls.is_some() || limits.infos.is_some()) && asks(&request);
         self.waiting.push(Waiting::Call(request));
@@ -123,18 +118,16 @@ impl Requests {
         dropped
     }
 
-    /// Number of queued requests.
     pub(in crate::jetstream) const fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Number of info requests among them.
     pub(in crate::jetstream) fn count_infos(&self) -> usize {
         let is_info = |waiting: &&Waiting| matches!(waiting, Waiting::Call(request) if asks(request));
         self.waiting.iter().filter(is_info).count()
     }
 
-    /// Takes all queued requests, in order.
+    /// Removes and returns all queued items, in order.
     pub(super) fn drain(&mut self) -> std::vec::Drain<'_, Waiting> {
         (self.calls, self.infos) = (0, 0);
         self.waiting.drain(..)

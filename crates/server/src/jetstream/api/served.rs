@@ -1,5 +1,6 @@
-//! Answers requests about consumers that another server serves, since only that one knows their waiting clients. If it
-//! does not answer, the stream's leader answers with its own state and names no leader.
+//! Forwards requests about a consumer from the stream's leader to the server that serves the consumer, since only that
+//! server knows its waiting pulls. If there is no reply, the stream's leader responds from its own state and reports no
+//! consumer leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +18,9 @@ use crate::jetstream::account::JsAccount;
 use crate::jetstream::meta::{ConsumerRequest, MetaGroup, requests};
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
 
-/// Longest wait for another server's answer.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Answers a request that the stream's leader forwarded. Called at the server that serves `consumer`.
+/// Handles a request that the stream's leader forwarded. Runs on the server that serves `consumer`.
 pub(in crate::jetstream) fn answer(
     task: &mut StreamTask,
     account: &Arc<JsAccount>,
@@ -48,7 +48,7 @@ pub(in crate::jetstream) fn answer(
     String::from_utf8(out).ok()
 }
 
-/// Names and infos of consumers served here, for lists.
+/// Returns the name and list entry of each of `names` that exists on this replica.
 pub(in crate::jetstream) fn infos(
     task: &mut StreamTask,
     group: &MetaGroup,
@@ -62,7 +62,7 @@ pub(in crate::jetstream) fn infos(
     names.iter().filter_map(info).collect()
 }
 
-/// Info on a consumer for lists, with the stored configuration.
+/// Encodes a consumer's info for a list, which shows the stored configuration.
 fn list_info(task: &mut StreamTask, group: &MetaGroup, id: u32) -> Option<Vec<u8>> {
     let mut info = task.group.consumer_info(id, clock::now())?;
     versioning::clear_shown(&mut info.config.metadata);
@@ -71,8 +71,8 @@ fn list_info(task: &mut StreamTask, group: &MetaGroup, id: u32) -> Option<Vec<u8
 }
 
 impl Asked {
-    /// Forwards the request to the server that serves consumer `id`; `alone` answers if that server does not. Returns
-    /// the request if this server serves the consumer.
+    /// Forwards the request to the server that serves consumer `id`, and runs `fallback` if that server does not reply.
+    /// Returns the request instead if there is no other server to forward it to.
     pub(super) fn pass_on(
         self,
         task: &mut StreamTask,
@@ -115,7 +115,7 @@ impl Asked {
         out
     }
 
-    /// Answers CONSUMER.INFO.
+    /// Handles CONSUMER.INFO, locally or by forwarding it.
     pub(super) fn info_of_consumer(self, task: &mut StreamTask, name: String) {
         let wanted = name.clone();
         let alone = move |asked: Self, task: &mut StreamTask| {
@@ -136,7 +136,7 @@ impl Asked {
         }
     }
 
-    /// Removes a consumer's pin. As on nats-server, nobody answers if the serving server is away.
+    /// Handles CONSUMER.UNPIN. As in nats-server, there is no response if the consumer's server is offline.
     pub(super) fn unpin_consumer(self, task: &mut StreamTask, name: &str) {
         let passed = match task.group.consumers().lookup(name) {
             Some(id) => self.pass_on(task, id, |_, _| {}),
@@ -148,7 +148,7 @@ impl Asked {
         }
     }
 
-    /// Answers with a page of consumers, including those served elsewhere.
+    /// Responds with a page of consumers, and fetches the infos of those that other servers serve.
     pub(super) fn list_with_others(
         self,
         task: &mut StreamTask,

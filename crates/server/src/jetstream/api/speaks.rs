@@ -1,4 +1,5 @@
-//! Carries out this server's [`Role`] in a call that every server of a cluster receives.
+//! Every server of a cluster receives each API call. This module determines this server's [`Role`] for a call, and acts
+//! on it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use crate::clock;
 use crate::jetstream::meta::MetaGroup;
 use crate::jetstream::stream_task::StreamTask;
 
-/// Delay of answers in place of a leader, while other servers are there: one of them may have a leader's answer.
+/// Delay of a response that is sent in place of a leader, so that a real leader's response arrives first.
 const DELAY: Duration = Duration::from_millis(500);
 
-/// Runs `answer` after [`DELAY`], or at once if this server is alone.
+/// Runs `respond` after [`FALLBACK_DELAY`], or immediately if no other server is online.
 fn after_leaders(group: &MetaGroup, answer: impl FnOnce() + Send + 'static) {
     if group.peers.there().len() == 1 {
         return answer();
@@ -28,9 +29,9 @@ fn after_leaders(group: &MetaGroup, answer: impl FnOnce() + Send + 'static) {
 }
 
 impl ApiTask {
-    /// Answers a call if that is this server's part.
+    /// Responds to a call if this server is responsible for it, and otherwise defers or ignores it.
     pub(super) async fn serve_in_cluster(&mut self, request: &Request, call: &ApiCall<'_>) {
-        // Without the meta group, the responsible server is unknown.
+        // Until the meta state is read, the responsible server is unknown.
         let Some(group) = self.account.jetstream.group().cloned() else {
             return;
         };
@@ -57,7 +58,8 @@ impl ApiTask {
         };
         let replica = replica.map(|replica| replica.stream);
         match role(call, meta, stream, |name| group.is_doomed(number, name)) {
-            // The answers of a server with a foreign store would race those of the cluster that serves.
+            // Stay silent if this server's store belongs to another cluster: its errors would race the working
+            // cluster's responses.
             _ if group.lacks_leader() && group.foreign_store().is_some() => {}
             Role::Answer => self.serve_here(request, call, Some(&group)).await,
             Role::Silent => self.defer(&group, request, call),

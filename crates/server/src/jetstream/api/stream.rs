@@ -1,4 +1,4 @@
-//! Requests that create, update, delete, purge and show streams.
+//! Stream requests: create, update and delete on a standalone server, and info and purge in the stream's task.
 
 use std::ops::ControlFlow;
 
@@ -18,10 +18,10 @@ use crate::clock;
 use crate::jetstream::stream_task::StreamTask;
 use crate::spawn::aside;
 
-/// Most deleted sequences in an answer. nats-server has no limit; this many fit the largest message.
+/// Maximum number of deleted sequences in a response. nats-server has no limit; this many fit in the largest message.
 const DELETED_MAX: usize = 4_000_000;
 
-/// Parses a STREAM.PURGE request, and refuses one that no stream could answer.
+/// Parses a STREAM.PURGE request, and runs the checks that need no stream.
 pub(super) fn wanted_purge(request: &Request, strict: bool) -> Result<Purge, ApiError> {
     let wanted: Purge = request.parse("JSApiStreamPurgeRequest", strict)?;
     if wanted.seq > 0 && wanted.keep > 0 {
@@ -30,7 +30,8 @@ pub(super) fn wanted_purge(request: &Request, strict: bool) -> Result<Purge, Api
     Ok(wanted)
 }
 
-/// Whether a configuration names its storage. nats-server checks for room before it fills in that default.
+/// Whether the request sets `storage` explicitly. nats-server checks for resources before it applies that field's
+/// default.
 fn names_storage(request: &Request) -> bool {
     let body = serde_json::from_slice::<serde_json::Value>(&request.body);
     body.is_ok_and(|body| body.get("storage").is_some())
@@ -186,7 +187,7 @@ impl Asked {
     pub(super) fn purge(self, task: &mut StreamTask) {
         let command = wanted_purge(&self.request, self.account.strict()).and_then(|wanted| {
             task.group.check_purge()?;
-            // A purge with filter `>` counts as one without, which may move the stream's end.
+            // A purge with filter `>` counts as unfiltered, and so may advance the stream's last sequence.
             let filter = if wanted.filter == ">" {
                 String::new()
             } else {

@@ -1,5 +1,5 @@
-//! The JetStream API in the system account. It has no streams, and says so. Requests about whole accounts are handled
-//! here; those for clusters stay unanswered on a single server (nats-server 2.15.1).
+//! The JetStream API of the system account: account purges and cluster administration. Stream requests get an error,
+//! since the account has no streams. As in nats-server 2.15.1, cluster calls get no response on a standalone server.
 
 use std::sync::Arc;
 
@@ -24,11 +24,11 @@ use crate::router::message::Routed;
 use crate::router::sub::{Service, Sub};
 use crate::spawn::vital;
 
-/// Most bytes of queued requests.
+/// Bytes of queued requests above which their publishers are throttled.
 const REQUESTS_BYTES_MAX: usize = 1024 * 1024;
-/// Memory of a waiting request beside its text, bytes.
+/// Memory of a queued request in addition to its subject, reply and body, bytes.
 const REQUEST_OVERHEAD: usize = 64;
-/// Calls that servers answer only in a cluster.
+/// Calls that get a response only in clustered mode.
 const OF_CLUSTERS: [&str; 4] = [
     "META.LEADER.STEPDOWN",
     "META.RESCUE",
@@ -38,16 +38,16 @@ const OF_CLUSTERS: [&str; 4] = [
 /// Prefix of calls about whole accounts.
 const OF_ACCOUNTS: &str = "ACCOUNT.";
 
-/// One request.
 #[derive(Debug)]
 struct Asked {
     /// Subject without the API prefix.
     rest: String,
     reply: Vec<u8>,
     body: Vec<u8>,
-    /// Whether it has headers; other servers answer such requests.
+    /// Account info and purge requests with headers are left to other servers.
     headed: bool,
-    /// Whether a server of another cluster asks for one of its accounts: only servers that have the account's streams answer.
+    /// Whether a server of another cluster sent the request on behalf of an account. Only servers with that account's
+    /// streams respond.
     is_forwarded: bool,
 }
 
@@ -56,12 +56,12 @@ impl Asked {
         self.rest.len() + self.reply.len() + self.body.len() + REQUEST_OVERHEAD
     }
 
-    /// The request in the form that reads bodies.
+    /// Converts to a [`Request`], which can parse bodies.
     fn request(&self) -> Request {
         Request::passed_on(self.rest.clone(), self.body.clone())
     }
 
-    /// Account of a purge request.
+    /// The account to purge, if this is a purge request.
     fn purged(&self) -> Option<&str> {
         let account = self.rest.strip_prefix("ACCOUNT.PURGE.")?;
         (!account.contains('.')).then_some(account)
@@ -137,13 +137,13 @@ impl ApiTask {
         if self.jetstream.is_clustered() {
             let group = self.jetstream.group().cloned();
             if asked.rest == "META.RESCUE" {
-                // Every server answers for itself.
+                // Every server handles a rescue for itself.
                 if let Some(group) = group {
                     self.rescue(&group, asked);
                 }
                 return;
             }
-            // Only the leader answers.
+            // Only the meta leader responds.
             let Some(group) = group.filter(|group| group.leads()) else {
                 return;
             };
@@ -177,12 +177,12 @@ impl ApiTask {
         }
     }
 
-    /// Whether unknown fields of requests are refused.
+    /// Whether requests with unknown JSON fields are rejected.
     fn strict(&self) -> bool {
         self.jetstream.host.options().jetstream.strict
     }
 
-    /// Reads a request of the Go type `root` that must not be empty.
+    /// Parses a non-empty body as nats-server's type `go_type`.
     fn read<T: json::GoFields + Default>(&self, asked: &Asked, root: &'static str) -> Result<T, ApiError> {
         let request = asked.request();
         if request.is_empty() {
@@ -191,12 +191,12 @@ impl ApiTask {
         request.parse(root, self.strict())
     }
 
-    /// The server that a request of the Go type `root` names.
+    /// Finds the meta group member that the request names.
     fn server(&self, group: &MetaGroup, asked: &Asked, root: &'static str) -> Result<u64, ApiError> {
         group.named_member(&self.read::<Peer>(asked, root)?)
     }
 
-    /// Answers calls about the whole cluster; returns `false` for others.
+    /// Handles cluster administration calls on the meta leader. Returns `false` for other calls.
     async fn govern(&mut self, group: &Arc<MetaGroup>, asked: &Asked) -> bool {
         if let Some(call) = MoveCall::parse(&asked.rest) {
             self.move_stream(group, asked, call).await;
@@ -252,7 +252,7 @@ impl ApiTask {
         true
     }
 
-    /// Moves a stream or cancels its move, and forwards the answer of its leader.
+    /// Moves a stream or cancels its move, and relays the response of the stream's leader.
     async fn move_stream(&mut self, group: &MetaGroup, asked: &Asked, call: MoveCall<'_>) {
         let done = match call.commit(group, &asked.request(), self.strict()).await {
             Ok(number) => group.info_after(number, call.change()).await,
@@ -264,8 +264,8 @@ impl ApiTask {
         }
     }
 
-    /// Lets groups without a quorum continue with the remaining servers for a while, because the others are lost for
-    /// good.
+    /// Handles META.RESCUE, with which an operator declares the offline servers permanently lost. For a limited time,
+    /// groups without a quorum continue with the remaining servers.
     fn rescue(&mut self, group: &MetaGroup, asked: &Asked) {
         let status = group.status();
         let members = &status.members;
@@ -280,7 +280,7 @@ impl ApiTask {
             |wanted: i64| usize::try_from(wanted).is_ok_and(|wanted| (1..=quorum).contains(&wanted));
         let refusal = match self.read::<Rescue>(asked, "JSApiMetaRescueRequest") {
             Err(error) => Some(error),
-            // A server with a new disk knows no members, and the others may need its vote.
+            // A server with an empty disk knows no members, but the remaining servers may need its vote.
             Ok(wanted) if status.doubts && status.leader.is_none() && wanted.quorum_needed > 0 => None,
             Ok(_) if !members.is_voter(group.peers.me()) => refuse("raft: not a voting member"),
             Ok(wanted) if !is_lower(wanted.quorum_needed) => {
@@ -314,7 +314,7 @@ impl ApiTask {
         self.send(asked, audit::UNKNOWN, &out);
     }
 
-    /// Deletes all streams of an account; an unknown account has none.
+    /// Deletes all streams of an account on a standalone server. An unknown account is not an error.
     async fn purge(&mut self, asked: &Asked, name: &str) {
         let kind = "account_purge_response";
         if let Some(account) = self.jetstream.account(name) {
@@ -326,7 +326,7 @@ impl ApiTask {
             let mut wire = account.wire();
             for stream in streams {
                 let done = account.delete(&stream).await;
-                // A stream that the account deleted meanwhile is fine.
+                // Ignore the error if the account has deleted the stream meanwhile.
                 if let Err(why) = done
                     && account.stream(&stream.name).is_some()
                 {
@@ -349,7 +349,7 @@ impl ApiTask {
     }
 
     fn send(&mut self, asked: &Asked, who: &[u8], json: &[u8]) {
-        // nats-server sends this answer with an empty reply subject.
+        // nats-server sends this response with an empty reply subject.
         self.wire.send(&asked.reply, Some(b""), &[], json);
         let told = audit::Exchange {
             rest: &asked.rest,

@@ -1,5 +1,5 @@
-//! STREAM.TEMPLATE.*: a template creates a stream for each subject that is published to, and deletes its streams when
-//! it is deleted.
+//! STREAM.TEMPLATE.*: a template creates a stream for each subject that receives a message. Deleting the template
+//! deletes its streams.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ pub(super) struct PendingPublish {
     body: Vec<u8>,
 }
 
-/// Subscription to a template's subject. A message that arrives while its stream is being created may reach both, and
-/// is stored twice rather than lost.
+/// Subscription to a template's subject. A message that arrives while its stream is being created may match both the
+/// template and the stream, and is then stored twice rather than lost.
 #[derive(Debug)]
 struct TemplateSub {
     account: Arc<JsAccount>,
@@ -67,13 +67,13 @@ impl Service for TemplateSub {
 }
 
 impl PendingPublish {
-    /// Its size in the queue.
+    /// Bytes that the message counts for in the mailbox.
     pub(super) fn bytes(&self) -> usize {
         self.subject.len() + self.body.len() + 256
     }
 }
 
-/// Subscribes the account's templates after a start.
+/// Subscribes to the subjects of all the account's templates, at start-up.
 pub(in crate::jetstream) fn listen_all(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<Requests>>) {
     for template in account.templates() {
         listen(account, mailbox, &template);
@@ -98,7 +98,7 @@ fn listen(account: &Arc<JsAccount>, mailbox: &Arc<Mailbox<Requests>>, template: 
     account.template_subs.lock().insert(template.name.clone(), subs);
 }
 
-/// Creates and subscribes a checked template.
+/// Validates and stores a template, and subscribes to its subjects.
 async fn make(
     account: &Arc<JsAccount>,
     mailbox: &Arc<Mailbox<Requests>>,
@@ -199,7 +199,7 @@ impl ApiTask {
         Ok(())
     }
 
-    /// Creates the stream for a waiting message, and hands the message over.
+    /// Creates the stream for a pending message, and publishes the message to it.
     pub(super) async fn create_stream_for(&mut self, pending: PendingPublish) {
         let subject = String::from_utf8_lossy(&pending.subject).into_owned();
         let name = stream_name(&subject);

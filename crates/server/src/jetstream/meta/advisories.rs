@@ -1,4 +1,4 @@
-//! Announces leaders, lost quorums and changes of the cluster's servers, in the log and by advisories.
+//! Logs and publishes cluster advisories: elected leaders, lost quorums, lost data, server removal and rescue.
 
 use std::sync::Arc;
 
@@ -19,14 +19,14 @@ use super::held::Replica;
 use super::infos::{copies, replicas};
 use crate::clock;
 
-/// Subject of the advisory about a new leader of the cluster's JetStream, in the system account.
+/// Subject of the advisory about a new meta leader, in the system account.
 const DOMAIN: &str = "$JS.EVENT.ADVISORY.DOMAIN.LEADER_ELECTED";
 
 fn event(kind: &str, fields: impl FnOnce(&mut ObjectWriter<'_>)) -> Vec<u8> {
     advisory::event(kind, &nuid(&mut rand::random), clock::wall(), fields)
 }
 
-/// Announces in its account and in the system account that a stream has lost its only copy, or a part of it.
+/// Announces that a stream has lost all or part of its only copy, in its account and in the system account.
 pub(super) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
     let subject = format!("{ADVISORY_PREFIX}STREAM.DATA_LOST.{}", stream.config.name);
     let body = event("stream_data_lost", |o| {
@@ -43,16 +43,16 @@ pub(super) fn data_lost(meta: &MetaGroup, stream: &Assigned, reason: &str) {
     advise(&meta.host, &subject, || body);
 }
 
-/// News about the group of a stream or consumer.
+/// An event of a stream's or consumer's raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum News {
-    /// This server leads it.
+    /// This server became the leader.
     Elected,
-    /// Most of its servers are away.
+    /// A majority of the peers is offline.
     QuorumLost,
 }
 
-/// A stream, or one of its consumers, with the servers that have it.
+/// A stream or one of its consumers, with its peers.
 struct Asset<'a> {
     stream: &'a Stream,
     consumer: Option<&'a str>,
@@ -60,7 +60,7 @@ struct Asset<'a> {
 }
 
 impl Asset<'_> {
-    /// Publishes an advisory in the stream's account, and with the account's name in the system account.
+    /// Publishes an advisory in the stream's account, and a copy with the account's name in the system account.
     fn announce(&self, meta: &MetaGroup, wire: &mut Wire, news: News) {
         let (account, host) = (Arc::clone(&wire.lane.account), &meta.host);
         let (what, name) = match self.consumer {
@@ -100,7 +100,7 @@ fn replicas_of(meta: &MetaGroup, stream: &Stream) -> Vec<PeerInfo> {
     replicas(status.members.all(), None, &status, &meta.peers.all())
 }
 
-/// Announces `news` of a consumer with its servers: those of its own group, or else of its stream.
+/// Publishes a consumer advisory. It lists the peers of the consumer's own raft group, or else those of the stream.
 fn announce_consumer(meta: &MetaGroup, wire: &mut Wire, stream: &Stream, name: &str, news: News) {
     let servers = match stream.consumer_group(name) {
         Some(own) => {
@@ -117,7 +117,7 @@ fn announce_consumer(meta: &MetaGroup, wire: &mut Wire, stream: &Stream, name: &
     asset.announce(meta, wire, news);
 }
 
-/// Announces that this server leads a stream from now on.
+/// Announces that this server became the leader of a replicated stream.
 pub(super) fn stream_elected(meta: &MetaGroup, replica: &Replica) {
     let asset = Asset {
         stream: &replica.stream,
@@ -131,14 +131,14 @@ pub(super) fn stream_elected(meta: &MetaGroup, replica: &Replica) {
     }
 }
 
-/// Announces that this server serves a consumer of `stream` from now on.
+/// Announces that this server now serves a consumer of `stream`.
 pub(in crate::jetstream) fn consumer_elected(meta: &MetaGroup, wire: &mut Wire, stream: &Stream, name: &str) {
     let (owner, stream_name) = (&wire.lane.account.name, &stream.name);
     tracing::info!("JetStream cluster new consumer leader for '{owner} > {stream_name} > {name}'");
     announce_consumer(meta, wire, stream, name, News::Elected);
 }
 
-/// Announces that a consumer of `stream` has no quorum.
+/// Announces that a consumer of `stream` has lost its quorum.
 pub(in crate::jetstream) fn consumer_quorum_lost(
     meta: &MetaGroup,
     wire: &mut Wire,
@@ -150,7 +150,8 @@ pub(in crate::jetstream) fn consumer_quorum_lost(
     announce_consumer(meta, wire, stream, name, News::QuorumLost);
 }
 
-/// Announces that a stream and its replicated consumers have no quorum.
+/// Announces the lost quorum of a stream, and of its replicated consumers except those whose own group still has
+/// one.
 pub(super) async fn quorum_lost(meta: &MetaGroup, replica: &Replica) {
     let stream = &replica.stream;
     let consumers = stream.seen_consumers().await;
@@ -204,7 +205,7 @@ pub(in crate::jetstream) fn rescued(meta: &MetaGroup, before: u64, after: u64) {
     });
 }
 
-/// Announces the leader of the meta group, if that has changed.
+/// Logs a change of the meta leader. The new leader also publishes the advisory.
 pub(super) fn meta_elected(meta: &MetaGroup, jetstream: &Arc<JetStream>) {
     let Some(leader) = meta.new_leader() else { return };
     let peers = meta.peers.all();

@@ -1,5 +1,5 @@
-//! Compares replicas that should be alike: each has a digest of its applied state. One that differs from most others is copied
-//! anew, and that is logged.
+//! Detects diverged replicas by comparing digests of their applied state. A replica whose digest differs from the
+//! majority's at the same log index is logged, and replaced with a snapshot from a peer.
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -8,16 +8,15 @@ use super::group::MetaGroup;
 use super::held::Replica;
 use super::requests;
 
-/// Content of a replica after an entry of its log.
+/// The digest of a replica's state at one log index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Content {
-    /// The last entry that is applied.
+    /// Index of the last applied entry.
     pub(crate) applied: u64,
-    /// The number.
     pub(crate) digest: u64,
 }
 
-/// Whether most of `replicas` have the same content, and another one than `mine`, after the same entry.
+/// Whether a majority of the `replicas` agrees on a digest that differs from `local` at the same index.
 fn is_odd(mine: Content, others: &[Content], replicas: usize) -> bool {
     let mut different = others
         .iter()
@@ -25,7 +24,7 @@ fn is_odd(mine: Content, others: &[Content], replicas: usize) -> bool {
     different.any(|one| others.iter().filter(|other| *other == one).count() * 2 > replicas)
 }
 
-/// Compares this server's replica with the others.
+/// Compares the local replica with its peers, and marks it for repair if it has diverged.
 pub(super) async fn compare(group: &MetaGroup, number: u64, replica: &Replica) {
     let members = replica.stream.replicas().members.all();
     let others = members.iter().filter(|id| **id != group.peers.me());

@@ -1,6 +1,8 @@
-//! Tells all servers the names of each stream's consumers, so that the meta leader can list them while the stream's servers
-//! are all away. Leaders note the names after changes, and the other servers fetch the news at intervals. The names are in
-//! memory only and lag: no decision may depend on them.
+//! Caches the consumer names of every stream on every server, so that the meta leader can list them while all of a
+//! stream's peers are offline.
+//!
+//! Stream leaders record the names after changes, and the other servers poll for updates. The cache is in memory only
+//! and may be stale, so no decision may depend on it.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
@@ -16,54 +18,54 @@ use super::group::MetaGroup;
 use super::requests;
 use crate::clock;
 
-/// Between two rounds of noting and fetching.
+/// Interval of recording and polling.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Pause for each consumer before a stream's names are noted again, which limits the cost of consumers that come and go.
+/// Delay per consumer before a stream's names are recorded again. It bounds the cost of short-lived consumers.
 const PAUSE_EACH: Duration = Duration::from_millis(1);
-/// Longest such pause.
+/// Upper bound of that delay.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Most bytes of names for one stream, and for one answer.
+/// Maximum bytes of names per stream, and per reply.
 const BYTES_MAX: usize = 1024 * 1024;
-/// Bytes of a stream in an answer beside its names.
+/// Bytes that a stream takes in a reply in addition to its names.
 const STREAM_BYTES: usize = 32;
-/// Follows each name; names cannot contain it.
+/// Terminates each name. Consumer names cannot contain it.
 const END: char = '.';
 
-/// The last news that a server has fetched from another one.
+/// How far a server has fetched the updates of another server.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cursor {
-    /// Tells the other server's starts apart, since each counts from 1.
+    /// The other server's incarnation, since its versions restart at 1 with each start.
     run: u64,
     number: u64,
 }
 
-/// Streams whose consumers have changed since a [`Cursor`].
+/// The streams whose consumers have changed since a [`Cursor`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct News {
     upto: Cursor,
-    /// Groups with their names; `None` if these exceed [`BYTES_MAX`].
+    /// Group ids with their consumer names; `None` if the names exceed [`BYTES_MAX`].
     streams: Vec<(u64, Option<String>)>,
 }
 
-/// Names of a stream that this server leads.
+/// The consumer names of a stream that this server leads.
 #[derive(Debug)]
 struct Noted {
     number: u64,
     names: Option<String>,
-    /// Earliest time to note them again.
+    /// Earliest time at which the names are recorded again.
     due: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Names {
-    /// Number of the last note.
+    /// Version of the latest record.
     last: u64,
     led: HashMap<u64, Noted>,
-    /// Names that other servers told, by group.
+    /// Names fetched from other servers, by group id.
     fetched: HashMap<u64, String>,
 }
 
-/// Names of consumers by the groups of their streams.
+/// Consumer names by the group id of their stream.
 #[derive(Debug)]
 pub(crate) struct ConsumerNames {
     run: u64,
@@ -78,13 +80,13 @@ impl ConsumerNames {
         }
     }
 
-    /// Consumers of a stream that another server led, in order; `None` if no leader has told this server.
+    /// The sorted consumer names of a stream that another server led; `None` if none were fetched.
     pub(crate) fn of(&self, group: u64) -> Option<Vec<String>> {
         let names = self.names.lock().fetched.get(&group)?.clone();
         Some(names.split_terminator(END).map(str::to_owned).collect())
     }
 
-    /// Their number, or 0.
+    /// The number of fetched names of a stream, or 0.
     pub(crate) fn count(&self, group: u64) -> u64 {
         let names = self.names.lock();
         let fetched = names.fetched.get(&group);
@@ -99,7 +101,7 @@ impl ConsumerNames {
             .is_none_or(|noted| noted.due <= now)
     }
 
-    /// Notes the consumers of a stream that this server leads.
+    /// Records the consumer names of a stream that this server leads.
     fn note<'a>(&self, group: u64, consumers: impl Iterator<Item = &'a str>, now: Instant) {
         let (mut text, mut pause) = (String::new(), Duration::ZERO);
         for name in consumers {
@@ -120,7 +122,7 @@ impl ConsumerNames {
         names.led.insert(group, noted);
     }
 
-    /// The oldest notes behind `since` that fit into one answer.
+    /// Returns the oldest records after `since` that fit in one reply.
     fn news(&self, since: Cursor) -> News {
         let mut number = if since.run == self.run { since.number } else { 0 };
         let names = self.names.lock();
@@ -146,7 +148,7 @@ impl ConsumerNames {
         News { upto, streams }
     }
 
-    /// Takes the news of another server in, and gives the cursor for the next question to it.
+    /// Applies another server's updates. Returns the cursor for the next request to that server.
     fn take_in(&self, news: News) -> Cursor {
         let fetched = &mut self.names.lock().fetched;
         for (group, names) in news.streams {
@@ -166,16 +168,16 @@ impl ConsumerNames {
 }
 
 impl MetaGroup {
-    /// Answers [`requests::ChangedNames`].
+    /// Handles [`requests::ChangedNames`].
     pub(super) fn news_of_consumers(&self, since: Cursor) -> News {
         let mut news = self.consumer_names.news(since);
-        // The notes of a former leader must not replace those of its successor.
+        // The records of a former leader must not overwrite those of its successor.
         news.streams
             .retain(|(group, _)| self.held.get(*group).is_some_and(|replica| replica.leads()));
         news
     }
 
-    /// Has the streams that this server leads note their consumers, if these have changed.
+    /// Records the consumer names of the streams that this server leads, where they have changed.
     fn note_consumers(&self) {
         let mut led = self.held.all();
         led.retain(|(_, replica)| replica.leads());
@@ -200,7 +202,7 @@ impl MetaGroup {
         }
     }
 
-    /// Fetches the news of all other servers that are there.
+    /// Fetches the updates of all other online servers.
     async fn fetch_consumers(&self, cursors: &mut HashMap<ServerId, Cursor>) {
         let mut others = self.peers.there();
         others.remove(&self.peers.me());
@@ -215,7 +217,8 @@ impl MetaGroup {
         cursors.extend(moved.into_iter().flatten());
     }
 
-    /// Forgets the consumers of deleted streams. Groups behind entry `applied` are too new for this server's list.
+    /// Drops the names of deleted streams. Group ids above `applied` are kept: the local meta state has not seen their
+    /// creation yet.
     fn forget_consumers(&self, applied: u64) {
         let mut gone: Vec<u64> = self.consumer_names.names.lock().fetched.keys().copied().collect();
         self.read(|registry| gone.retain(|group| *group <= applied && registry.group(*group).is_none()));
@@ -226,7 +229,7 @@ impl MetaGroup {
     }
 }
 
-/// Runs for as long as JetStream does.
+/// Records and fetches consumer names until JetStream shuts down.
 pub(super) async fn share(group: Weak<MetaGroup>) {
     let (mut cursors, mut checked) = (HashMap::new(), 0);
     loop {

@@ -1,5 +1,8 @@
-//! Deletes consumers of streams without a leader. The list of streams notes such a consumer as doomed; the stream's next
-//! leader deletes it, and then has the note removed.
+//! Deletes consumers of leaderless streams through tombstones in the meta state.
+//!
+//! The meta leader commits a tombstone, and from then on the API treats the consumer as deleted. The stream's next
+//! leader deletes the consumer, and then asks the meta leader to drop the tombstone. A crash between those two steps
+//! leaves the tombstone, and applying it again is harmless.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,11 +19,11 @@ use super::held::Replica;
 use super::requests;
 use crate::clock;
 
-/// Pause while this server's list has not followed its leader's.
+/// Delay before the tombstones are checked again, while the local meta state catches up with the meta leader's.
 const AGAIN: Duration = Duration::from_millis(100);
 
 impl MetaGroup {
-    /// Whether the consumer `name` of stream `group` is deleted, though the stream may still have it.
+    /// Whether the consumer `name` of stream `group` counts as deleted, although the stream may still have it.
     pub(in crate::jetstream) fn is_doomed(&self, group: u64, name: &str) -> bool {
         self.read(|registry| {
             registry
@@ -29,10 +32,10 @@ impl MetaGroup {
         })
     }
 
-    /// Deletes the consumer `name` of stream `group`, which has no leader.
+    /// Deletes the consumer `name` of the leaderless stream `group` by adding a tombstone.
     ///
     /// # Errors
-    /// 10014 if it is deleted already, and 10008 when nobody decides.
+    /// 10014 if the tombstone exists already, and 10008 if no meta leader commits it.
     pub(in crate::jetstream) async fn doom(&self, group: u64, name: String) -> Result<(), ApiError> {
         let question = requests::AddTombstone {
             group,
@@ -45,9 +48,9 @@ impl MetaGroup {
         }
     }
 
-    /// Commits an entry about doomed consumers, as the list's leader. Gives whether it counted.
+    /// Commits an entry that adds or drops tombstones, on the meta leader. Returns whether the entry took effect.
     pub(super) async fn commit_doom(&self, entry: &Entry) -> Option<bool> {
-        // An earlier version would stop following the list at that entry.
+        // A server of an earlier version would stop applying the meta log at this entry.
         if self
             .peers
             .all()
@@ -60,15 +63,16 @@ impl MetaGroup {
         Some(applied == Applied::Done)
     }
 
-    /// The answer to [`requests::Tombstones`].
+    /// Handles [`requests::Tombstones`]. Returns `None` unless this server is the meta leader.
     pub(super) fn doomed(&self, group: u64) -> Option<BTreeMap<String, u64>> {
         let doomed = self.read(|registry| registry.doomed(group).cloned());
         self.leads().then(|| doomed.unwrap_or_default())
     }
 
-    /// Has the leader `replica` of stream `group` delete its doomed consumers.
+    /// Deletes the tombstoned consumers of stream `group`, which `replica` leads, and then drops their tombstones.
     pub(super) async fn bury(&self, group: u64, replica: &Replica) -> Result<(), String> {
-        // After a restart this server's list may doom a name that a new consumer has.
+        // Ask the meta leader: after a restart, the local meta state may have a stale tombstone for a name that was
+        // reused.
         let doomed: Option<BTreeMap<String, u64>> =
             ask_meta_leader(self, &requests::Tombstones { group }).await;
         let doomed = doomed.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Records the durable consumers of streams with one replica in the meta state, and creates them again when the replica has lost
-//! them. Only configurations are recorded, a moment after they change.
+//! Backs up the durable consumers of R1 streams in the meta state, and recreates them if the only replica loses them.
+//! Only their configs are recorded, shortly after each change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -22,19 +22,19 @@ use crate::clock;
 use crate::jetstream::stream_task::StreamTask;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Changed names that are remembered one by one.
+/// Maximum number of changed names that are tracked individually. Beyond it, all consumers count as changed.
 const NAMES_MAX: usize = 1024;
-/// Consumers in one entry.
+/// Maximum number of consumers in one meta log entry.
 const ENTRY_CONSUMERS: usize = 32;
-/// Streams that are recorded at once.
+/// Maximum number of streams that are recorded concurrently.
 const STREAMS_MAX: usize = 32;
 
-/// Consumers of a stream whose record may be out of date.
+/// The consumers of a stream whose recorded config may be out of date.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::jetstream) struct ChangedConsumers {
     names: BTreeSet<String>,
     pub(in crate::jetstream) are_all: bool,
-    /// Whether the replica has lost its consumers, so that the record counts.
+    /// Whether the replica has lost its consumers, so that they must be recreated from the record.
     pub(in crate::jetstream) are_lost: bool,
 }
 
@@ -55,14 +55,14 @@ pub(super) async fn run(group: Weak<MetaGroup>) {
     }
 }
 
-/// Whether a stream was started again, and its leader has yet to create the recorded consumers.
+/// Whether a stream was recreated, and its leader has not recreated the recorded consumers yet.
 pub(super) fn are_missing(registry: &Registry, group: u64) -> bool {
     registry
         .durables(group)
         .is_some_and(|recorded| recorded.values().any(|(index, _)| *index < group))
 }
 
-/// The configuration of a consumer as JSON, if it is to be recorded.
+/// Returns a consumer's config as JSON if it is a durable consumer of an R1 stream.
 fn durable_config(task: &mut StreamTask, name: &str) -> Option<String> {
     let has_one_replica = task.group.stream().config().num_replicas <= 1;
     let consumers = task.group.consumers();
@@ -94,7 +94,7 @@ async fn restore(replica: &Replica, name: String, config: ConsumerConfig) -> boo
 }
 
 impl MetaGroup {
-    /// Brings the records of the streams that this server leads up to date.
+    /// Updates the records of the streams that this server leads.
     pub(super) async fn record_durables(&self) {
         let _in_order = self.recording.lock().await;
         if !self.has_caught_up() || !self.is_current() {

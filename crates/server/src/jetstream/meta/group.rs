@@ -1,4 +1,5 @@
-//! The server's side of the meta group: owns the control plane's [`MetaState`] and the open replicas, and announces their changes.
+//! The server's side of the meta group: owns the control plane's [`MetaState`] and the open replicas, and polls them
+//! for changes to announce.
 
 use std::io;
 use std::ops::Deref;
@@ -20,9 +21,9 @@ use crate::jetstream::host::Host;
 use crate::jetstream::reach::AmongPeers;
 use crate::peers::Peers;
 
-/// Time after its start during which a server does not report a missing leader.
+/// Time after start-up during which a missing meta leader is not reported.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
-/// Time without a leader before that is reported: mostly an election is under way.
+/// Time without a meta leader before that is reported. Shorter gaps are usually elections.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
@@ -31,13 +32,12 @@ pub(crate) struct MetaGroup {
     jetstream: Weak<JetStream>,
     pub(super) host: Arc<dyn Host>,
     pub(crate) peers: Arc<Peers>,
-    /// Replicas that this server has.
     pub(crate) held: Held,
-    /// Names of consumers, for the time when their streams are offline.
+    /// Cached consumer names, for streams that go offline.
     pub(crate) consumer_names: Arc<ConsumerNames>,
-    /// Keeps the records of durable consumers in order.
+    /// Serialises the recording of durable consumers.
     pub(super) recording: tokio::sync::Mutex<()>,
-    /// The last leader that was logged.
+    /// The meta leader at the last poll.
     leader: Mutex<Option<ServerId>>,
     leaderless_since: Mutex<Option<Instant>>,
 }
@@ -51,10 +51,10 @@ impl Deref for MetaGroup {
 }
 
 impl MetaGroup {
-    /// Reads the meta state, and takes part in the group from then on.
+    /// Reads the meta state from the store, and starts the local member.
     ///
     /// # Errors
-    /// When the log or the snapshot cannot be read.
+    /// The log or the snapshot cannot be read.
     pub(super) async fn start(
         jetstream: &Arc<JetStream>,
         peers: Arc<Peers>,
@@ -86,12 +86,11 @@ impl MetaGroup {
         self.jetstream.upgrade().ok_or("JetStream is not running")
     }
 
-    /// Name of the cluster.
     pub(crate) fn cluster(&self) -> String {
         self.peers.cluster_name().to_owned()
     }
 
-    /// JetStream domain of all servers of the group.
+    /// The JetStream domain, which all members share.
     pub(crate) fn domain(&self) -> &str {
         &self.host.options().jetstream.domain
     }
@@ -102,33 +101,33 @@ impl MetaGroup {
         since.is_some_and(|since| since.elapsed() >= LEADER_TIMEOUT) && self.uptime() >= STARTUP_GRACE
     }
 
-    /// Returns the meta leader, once for each change.
+    /// Returns the meta leader if it has changed since the last call.
     pub(super) fn new_leader(&self) -> Option<ServerId> {
         let leader = self.status().leader;
         let before = std::mem::replace(&mut *self.leader.lock(), leader);
         leader.filter(|_| before != leader)
     }
 
-    /// Says what to do, if this server has no meta leader because its store belongs to another cluster.
+    /// Returns advice for the operator if this server has no meta leader because its store belongs to another cluster.
     pub(crate) fn foreign_store(&self) -> Option<String> {
         self.peers.cluster_conflict().filter(|_| !self.is_current())
     }
 
-    /// Whether servers of `cluster` belong to the group.
+    /// Whether any server of `cluster` is a member of the meta group.
     pub(crate) fn includes(&self, cluster: &str) -> bool {
         let members = self.status().members.all();
         let mut peers = self.peers.all().into_iter();
         peers.any(|peer| peer.cluster == cluster && members.contains(&peer.id))
     }
 
-    /// Clears the store's damage `reports` once this server has the data from others again.
+    /// Clears the store's first `reports` damage reports once the meta state and all replicas are repaired from peers.
     pub(in crate::jetstream) fn forget_damage(&self, jetstream: &JetStream, reports: usize) {
         let Health::Damaged(_) = jetstream.store.health() else {
             return;
         };
         let status = self.status();
         let has_list = !status.doubts && status.lacks.is_none() && status.failure.is_none();
-        // The list may be missing at the start: then the store's own records tell which replicas the server had.
+        // The meta state may be incomplete at start-up, so the catalog decides which replicas must be open.
         let mut stored = jetstream.stored_replicas().into_iter();
         let has_all = has_list && stored.all(|number| self.held.get(number).is_some());
         if has_all && self.is_current() && self.lacking().is_none() && self.held.are_whole() {
@@ -137,7 +136,7 @@ impl MetaGroup {
         }
     }
 
-    /// Announces new leaders and lost quorums, and hands over what this server should not lead.
+    /// Announces new leaders, recovered replicas and lost quorums, and hands over what this server should not lead.
     pub(super) async fn follow_changes(&self) {
         let Ok(jetstream) = self.jetstream() else { return };
         for replica in self.held.note_leaders(clock::wall()) {

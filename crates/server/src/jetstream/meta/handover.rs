@@ -1,8 +1,17 @@
-//! Orderly handovers of streams and consumers, which lose no request and repeat no delivery.
+//! Graceful handover of streams and consumers, which loses no request and repeats no delivery.
 //!
-//! A stream's leader pauses deliveries and withdraws its interest from the routes, so that the clients' servers defer new
-//! messages. It handles those still on their way, unsubscribes, commits everything, and only then transfers the leadership.
-//! Each wait is bounded; a crash in between is an ordinary loss of the leader.
+//! A stream's leader hands over in these steps:
+//!
+//! 1. The successor commits the deliveries of the consumers that it serves.
+//! 2. The leader pauses deliveries and withdraws its interest from the routes, so that the clients' servers defer new
+//!    messages.
+//! 3. It handles the messages that are still in transit, unsubscribes, and waits until all its proposals are committed.
+//! 4. It sends its open fast batches to the followers, and transfers the raft leadership.
+//!
+//! When a consumer moves, its old server drains first. The stream's leader collects the pulls and acks that arrive
+//! during the move, and replays them on the new server.
+//!
+//! Every wait has a timeout. A crash at any step is handled as an ordinary loss of the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,17 +38,17 @@ use crate::jetstream::stream::Stream;
 use crate::jetstream::stream_task::{ServedBy, StreamTask};
 use crate::peers::Peer;
 
-/// Time for a change of interest to take effect on other servers, beyond a round trip.
+/// Time for an interest change to take effect on other servers, in addition to a round trip.
 const INTEREST_DELAY: Duration = Duration::from_millis(30);
-/// Longest wait for one step of a handover.
+/// Timeout for one step of a handover.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest wait for a successor to take waiting pulls; it includes the election.
+/// Timeout for a successor to adopt waiting pulls, including its election.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest pause of deliveries, should a handover never end, nanoseconds.
+/// Deliveries resume after this time even if the handover never completes.
 const PAUSE_NS: u64 = 3_000_000_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Bytes in a JSON request, as Base64.
+/// Bytes in a JSON request, encoded as Base64.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Encoded(String);
 
@@ -48,13 +57,13 @@ impl Encoded {
         Self(STANDARD.encode(bytes))
     }
 
-    /// The bytes; none if they are malformed.
+    /// Decodes the bytes. Malformed Base64 yields no bytes.
     pub(crate) fn bytes(&self) -> Vec<u8> {
         STANDARD.decode(&self.0).unwrap_or_default()
     }
 }
 
-/// A pull or an ack that arrived while its consumer moved.
+/// A pull or an ack that arrived while its consumer was moving.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct MissedRequest {
     /// `None` for a pull.
@@ -63,15 +72,15 @@ pub(crate) struct MissedRequest {
     pub(crate) body: Encoded,
 }
 
-/// A request to another replica of a stream. Its answer is `Some(true)` if it was carried out. Servers of earlier versions
-/// refuse it, and the sender goes on without them.
+/// A handover request to another peer of a stream. The reply is `Some(true)` if the peer carried it out. Earlier
+/// versions reject these requests, and the sender then continues without them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum HandoverRequest {
-    /// Keep these copies of waiting pulls, by consumer.
+    /// Store these copies of waiting pulls, by consumer.
     Copies(Vec<(u32, Encoded)>),
-    /// Continue these pulls if you serve the consumer.
+    /// Adopt these pulls if you serve the consumer.
     Offer { consumer: u32, pulls: Encoded },
-    /// Stop delivering for the consumer, and have its changes logged.
+    /// Pause the consumer's deliveries, and wait until its changes are committed.
     Drain { consumer: u32 },
     /// Handle these requests if you serve the consumer.
     Replay {
@@ -80,7 +89,7 @@ pub(crate) enum HandoverRequest {
     },
     /// Continue these fast batches if you become the leader.
     FastBatches(Encoded),
-    /// As the stream's leader, take back the consumers of the sender, which stops.
+    /// To the stream's leader: take back the consumers of the sender, which is stopping.
     Recall,
 }
 
@@ -94,7 +103,7 @@ async fn wait_until<F: Future<Output = bool>>(mut is_done: impl FnMut() -> F) ->
     timeout(STEP_TIMEOUT, polling).await.is_ok()
 }
 
-/// The consumers that follower `server` serves for a stream that is led from here.
+/// Ids of the consumers that the follower `server` serves, for a stream that this server leads.
 async fn consumers_at(stream: &Stream, server: ServerId) -> Vec<u32> {
     let ids = stream.ask(move |task| {
         let away = task.group.consumers().away();
@@ -103,7 +112,7 @@ async fn consumers_at(stream: &Stream, server: ServerId) -> Vec<u32> {
     ids.await.unwrap_or_default()
 }
 
-/// Pauses the deliveries of all consumers that this server serves for a stream, until it is dropped.
+/// Pauses the deliveries of a stream's locally served consumers until it is dropped.
 struct Pause {
     stream: Arc<Stream>,
     until_ns: u64,
@@ -123,7 +132,7 @@ impl Pause {
         }
     }
 
-    /// Waits until all that this server has decided is committed.
+    /// Waits until all of this server's proposals for the stream are committed.
     async fn drain(&self) {
         let until_ns = self.until_ns;
         let is_drained = move |task: &mut StreamTask| {
@@ -146,7 +155,7 @@ impl Drop for Pause {
     }
 }
 
-/// Subscribes according to the server's role again when a handover ends, however it does.
+/// Restores the subscriptions for this server's role when a handover ends, successfully or not.
 struct Resubscribe<'a>(&'a Stream);
 
 impl Drop for Resubscribe<'_> {
@@ -157,10 +166,10 @@ impl Drop for Resubscribe<'_> {
 }
 
 impl MetaGroup {
-    /// Hands the leadership of `stream` to one of `peers`, after finishing what is in flight.
+    /// Drains `stream` and transfers its leadership to one of `peers`.
     ///
     /// # Errors
-    /// As [`Self::hand_over`]; this server then serves on.
+    /// As for [`Self::hand_over`]. This server then remains the leader.
     pub(crate) async fn hand_over_stream(
         &self,
         stream: &Arc<Stream>,
@@ -192,7 +201,7 @@ impl MetaGroup {
         Ok(())
     }
 
-    /// Sends the open fast batches to the other replicas. The successor needs them before its first message.
+    /// Sends the open fast batches to the followers. The successor needs them before it receives its first message.
     async fn share_fast_batches(&self, stream: &Stream) {
         let batches = stream.ask(|task| task.group.fast_batches()).await.flatten();
         if let Some((batches, group)) = batches.zip(self.held.group_of(stream)) {
@@ -201,7 +210,8 @@ impl MetaGroup {
         }
     }
 
-    /// Asks the successor `next` to log the deliveries of the consumers that it serves: once elected, it restores them from the log.
+    /// Asks `successor` to commit the deliveries of the consumers that it serves. Once elected, it restores them from
+    /// the log.
     async fn drain_successor(&self, stream: &Stream, next: ServerId) {
         let Some(group) = self.held.group_of(stream) else {
             return;
@@ -210,7 +220,7 @@ impl MetaGroup {
         join_all(served.map(|consumer| self.request(next, group, HandoverRequest::Drain { consumer }))).await;
     }
 
-    /// Waits until some server serves `stream` as its leader.
+    /// Waits up to `limit` until `stream` has a leader.
     pub(crate) async fn await_stream_leader(&self, stream: &Stream, limit: Duration) {
         let group = self.held.group_of(stream);
         let assigned = group.and_then(|group| self.read(|registry| registry.group(group).cloned()));
@@ -220,7 +230,7 @@ impl MetaGroup {
         }
     }
 
-    /// Moves consumer `id` of a stream that is led from here to server `next`, and waits until that serves it.
+    /// Moves consumer `id` of a stream that this server leads to `successor`, and waits until that server serves it.
     pub(crate) async fn move_consumer(&self, stream: &Arc<Stream>, id: u32, next: ServerId) {
         let Some(group) = self.held.group_of(stream) else {
             return;
@@ -247,7 +257,7 @@ impl MetaGroup {
                 consumer: id,
                 to: next,
             };
-            // As on nats-server, success does not promise another leader.
+            // As in nats-server, a successful step-down does not guarantee a different leader.
             let _unanswered = self.ask(server, &question).await;
         }
         let replay = |missed| self.request(next, group, HandoverRequest::Replay { consumer: id, missed });
@@ -267,7 +277,7 @@ impl MetaGroup {
         }
     }
 
-    /// Waits until successors have the pulls that waited at this server.
+    /// Waits until the pulls that waited on this server have been adopted by successors, or ended.
     pub(super) async fn await_pull_offers(stream: &Stream) {
         stream.ask(StreamTask::offer_pulls).await;
         while stream.pull_offers.load(Ordering::Acquire) > 0 {
@@ -275,12 +285,13 @@ impl MetaGroup {
         }
     }
 
-    /// Sends copies of waiting pulls to the other replicas of a stream.
+    /// Sends copies of waiting pulls to the other peers of a stream.
     pub(crate) async fn share_pulls(&self, group: u64, copies: Vec<(u32, Encoded)>) {
         self.request_all(group, HandoverRequest::Copies(copies)).await;
     }
 
-    /// Offers `pulls` to all replicas until one serves their consumer. Returns whether one took them in time.
+    /// Offers `pulls` to all peers until one of them serves their consumer. Returns whether a peer adopted them in
+    /// time.
     pub(crate) async fn offer_pulls(&self, group: u64, consumer: u32, pulls: &WaitingPulls) -> bool {
         let Some(assigned) = self.read(|registry| registry.group(group).cloned()) else {
             return false;
@@ -292,7 +303,7 @@ impl MetaGroup {
         taken.await.is_some()
     }
 
-    /// Sends `request` to the other replicas of a stream.
+    /// Sends `request` to all other peers of a stream.
     async fn request_all(&self, group: u64, request: HandoverRequest) {
         let assigned = self.read(|registry| registry.group(group).cloned());
         let servers = assigned.map(|a| servers_of(self, &a)).into_iter().flatten();
@@ -300,14 +311,14 @@ impl MetaGroup {
         join_all(others.map(|id| self.request(id, group, request.clone()))).await;
     }
 
-    /// Returns whether `server` carried out `request` in time.
+    /// Sends `request` to `server`, and returns whether it was carried out in time.
     async fn request(&self, server: ServerId, group: u64, request: HandoverRequest) -> bool {
         let question = requests::Handover { group, request };
         let answer = timeout(STEP_TIMEOUT, self.ask(server, &question)).await;
         answer.is_ok_and(|answer| answer == Some(Some(true)))
     }
 
-    /// Answers a request of server `from` about the stream of `group`.
+    /// Handles a handover request from server `from` about stream `group`.
     pub(super) async fn on_handover(
         &self,
         from: ServerId,
@@ -328,7 +339,7 @@ impl MetaGroup {
                     .await?;
             }
             HandoverRequest::Drain { consumer } => {
-                // Reports cover all consumers of this server, so the others pause until the last one is logged.
+                // A report covers all consumers served here, so all of them pause until the last report is committed.
                 let pause = Pause::begin(&stream);
                 pause.drain().await;
                 let until_ns = pause.until_ns + 1;

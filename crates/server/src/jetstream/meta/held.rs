@@ -1,4 +1,4 @@
-//! The replicas that this server has, by the numbers of their groups.
+//! The stream replicas that are open on this server, by raft group id, with their repair, leadership and quorum state.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -24,43 +24,43 @@ use super::super::stream_task::StreamTask;
 use super::comparing::Content;
 use super::quorum::Stranded;
 
-/// Longest time between tries to replace damaged messages.
+/// Maximum delay between attempts to repair a replica.
 const MEND_AGAIN_MAX: Duration = Duration::from_secs(30);
 
-/// Time without a change after which a stream's replicas are compared.
+/// How long a stream must be unchanged before its replicas are compared.
 const SETTLES: Duration = Duration::from_secs(10);
-/// Replicas that are compared at once.
+/// Maximum number of comparisons that are started at a time.
 const COMPARED_MAX: usize = 16;
 
-/// Delay after a repair failed, and `before` others. It is short at first, since the other servers may only be starting.
+/// The delay after a failed repair that follows `failures` earlier ones. It starts short, since the peers may just be
+/// starting.
 fn mend_delay(before: u32) -> Duration {
     Duration::from_secs(2_u64.saturating_pow(before)).min(MEND_AGAIN_MAX)
 }
 
-/// A replica.
+/// A stream replica that is open on this server.
 #[derive(Debug, Clone)]
 pub(crate) struct Replica {
     pub(crate) stream: Arc<Stream>,
     pub(super) account: Arc<JsAccount>,
-    /// Version of the configuration that the stream refused, so that it is not tried again and again.
+    /// Version of the assigned config that the stream rejected, so that it is not retried forever.
     pub(super) refused: u64,
-    /// Earliest time to replace damaged messages.
+    /// Earliest time for the next repair attempt.
     mends_at: Option<Instant>,
-    /// Tries to replace them that failed.
     failed_mends: u32,
-    /// Last committed entry at the last check, and the time of the last comparison with other replicas.
+    /// The commit index at the last scan. `last_compared_commit` is the one at the last comparison with the peers.
     seen: Option<LogIndex>,
     compared: Option<LogIndex>,
-    /// Whether it differs from the others; `None` if it never did.
+    /// Whether the replica differs from its peers; `None` if it never has.
     is_odd: Option<bool>,
-    /// Whether it had no vote at the last check.
+    /// Whether the replica was recovering, and so could not vote, at the last poll.
     doubted: bool,
-    /// The term in which this server leads, and the time of its election; 0 while it does not lead.
+    /// The term in which this server leads, or 0. `elected_at` is the time of that election.
     term: u64,
     since: GoTime,
-    /// Set while the stream has no quorum and this server speaks for the remaining ones.
+    /// Set while the stream has no quorum and this server responds in place of a leader.
     stranded: Option<Stranded>,
-    /// The last entry that gave the stream other servers, and when this server first described that move.
+    /// Index of the meta log entry that last changed the stream's peers, and when this server first reported that move.
     moved: Option<(u64, GoTime)>,
 }
 
@@ -70,12 +70,13 @@ impl Replica {
         self.stream.serves()
     }
 
-    /// Whether the stream has had no quorum for a while, and this server answers in place of a leader.
+    /// Whether the stream has had no quorum for the grace period, and this server responds from its replica in place of
+    /// a leader.
     pub(crate) fn speaks_without_quorum(&self) -> bool {
         self.is_stranded() && !self.stream.replicas().members.all().is_empty()
     }
 
-    /// As [`Self::speaks_without_quorum`], and also for a new replica, which has no state to answer from.
+    /// Like [`Self::responds_without_quorum`], but also true for a new replica that has no state to respond from.
     pub(crate) fn is_stranded(&self) -> bool {
         !self.leads()
             && self
@@ -83,27 +84,28 @@ impl Replica {
                 .is_some_and(|stranded| stranded.is_certain(Instant::now()))
     }
 
-    /// Whether this server has to commit the group's next membership before it leaves.
+    /// Whether this server leads the stream's raft group, and so must commit the next membership before it leaves.
     pub(super) fn is_in_charge(&self) -> bool {
         self.stream.is_replica && self.stream.serves()
     }
 
-    /// Whether this server leads others.
+    /// Whether this server leads a group that has other members.
     pub(super) fn has_successors(&self) -> bool {
         self.is_in_charge() && self.stream.replicas().members.all().len() > 1
     }
 
-    /// Whether a server other than `me` is known to lead the stream. A newly elected leader is not sure of it yet.
+    /// Whether a server other than `me` is known to lead the stream. A newly elected leader counts as a follower of
+    /// itself until it has caught up.
     pub(super) fn is_led_elsewhere(&self, me: ServerId) -> bool {
         matches!(self.stream.role(), Role::Following { leader: Some(leader) } if leader != me)
     }
 
-    /// Whether messages are damaged here that other servers may have.
+    /// Whether this replica has damaged messages that a peer may still have.
     pub(super) fn is_damaged(&self) -> bool {
         self.stream.state.lock().lost.is_some() && self.stream.replicas().members.all().len() > 1
     }
 
-    /// Whether it has all its data, as far as is known.
+    /// Whether the replica is verified and has no known damage or missing data.
     fn is_whole(&self) -> bool {
         let stream = &self.stream;
         stream.is_verified.load(Ordering::Relaxed)
@@ -113,17 +115,17 @@ impl Replica {
             && !stream.doubts()
     }
 
-    /// Whether its content differs from that of most other replicas.
+    /// Whether the replica's state differs from that of the majority.
     pub(super) fn is_odd(&self) -> bool {
         self.is_odd == Some(true)
     }
 
-    /// Content of the replica, unless it is being taken over.
+    /// The replica's digest; `None` while it is suspended or has applied nothing.
     pub(super) async fn content(&self) -> Option<Content> {
         self.stream.ask(StreamTask::content).await?
     }
 
-    /// Since when this server leads.
+    /// When this server became the stream's leader.
     pub(crate) fn leads_since(&self) -> Option<GoTime> {
         (self.term > 0).then_some(self.since)
     }
@@ -198,30 +200,29 @@ impl LocalReplica<TokioRuntime> for Replica {
 #[derive(Debug, Default)]
 struct Replicas {
     by_group: BTreeMap<u64, Replica>,
-    /// Time of the last check for changes.
+    /// Time of the last scan for replicas to compare.
     looked: Option<Instant>,
-    /// Groups whose replicas are to be compared.
+    /// Groups whose comparison is due.
     to_compare: VecDeque<u64>,
-    /// Groups by the numbers that the store gave their streams.
+    /// Raft group ids by the store id of their replica.
     groups: HashMap<GroupId, u64>,
 }
 
-/// All of them.
+/// All replicas that are open on this server.
 #[derive(Debug, Default)]
 pub(crate) struct Held(Mutex<Replicas>);
 
 impl Held {
-    /// The replica of a group.
     pub(crate) fn get(&self, group: u64) -> Option<Replica> {
         self.0.lock().by_group.get(&group).cloned()
     }
 
-    /// The group of a stream.
+    /// The raft group id of `stream`.
     pub(crate) fn group_of(&self, stream: &Stream) -> Option<u64> {
         self.0.lock().groups.get(&stream.group).copied()
     }
 
-    /// Every replica with the number of its group, ascending.
+    /// All replicas with their group ids, in ascending order.
     pub(crate) fn all(&self) -> Vec<(u64, Replica)> {
         let held = self.0.lock();
         let all = held.by_group.iter();
@@ -229,7 +230,7 @@ impl Held {
     }
 
     pub(super) fn put(&self, group: u64, account: &Arc<JsAccount>, stream: Arc<Stream>) {
-        // A repair may end before the first check, and must be logged all the same.
+        // Recovery may finish before the first poll, and must still be logged.
         let doubted = stream.doubts();
         let mut held = self.0.lock();
         held.groups.insert(stream.group, group);
@@ -251,7 +252,7 @@ impl Held {
         held.by_group.insert(group, replica);
     }
 
-    /// Forgets all: JetStream ends.
+    /// Removes all replicas, when JetStream shuts down.
     pub(super) fn clear(&self) {
         *self.0.lock() = Replicas::default();
     }
@@ -263,14 +264,14 @@ impl Held {
         }
     }
 
-    /// Notes that the stream refuses the configuration of this version.
+    /// Records that the stream rejected this version of its config.
     pub(super) fn refuse(&self, group: u64, version: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.refused = version;
         }
     }
 
-    /// Delays the next repair of the group's damaged messages.
+    /// Delays the next repair attempt after a failure, with exponential backoff.
     pub(super) fn put_off(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.mends_at = Some(Instant::now() + mend_delay(replica.failed_mends));
@@ -278,26 +279,27 @@ impl Held {
         }
     }
 
-    /// Notes that a replica differs from the others; `true` the first time.
+    /// Marks a replica as diverged. Returns `false` and changes nothing if it has diverged before.
     pub(super) fn note_odd(&self, group: u64) -> bool {
         let mut held = self.0.lock();
         let replica = held.by_group.get_mut(&group);
         let is_first = |replica: &&mut Replica| replica.is_odd.is_none();
         replica.filter(is_first).is_some_and(|replica| {
-            // Only once: a replica that differs again for the same reason would be copied without end.
+            // Only once: a replica that diverges again for the same reason would be replaced forever.
             replica.is_odd = Some(true);
             true
         })
     }
 
-    /// Notes that a replica was copied from another server.
+    /// Records that a replica was replaced with a peer's snapshot.
     pub(super) fn note_copied(&self, group: u64) {
         if let Some(replica) = self.0.lock().by_group.get_mut(&group) {
             replica.is_odd = replica.is_odd.map(|_| false);
         }
     }
 
-    /// Some replicas to be compared: those that have changed since they were, and not for a while now.
+    /// Returns some groups to compare: those that have changed since their last comparison, but not during
+    /// [`QUIET_PERIOD`].
     pub(super) fn take_settled(&self) -> Vec<u64> {
         let held = &mut *self.0.lock();
         if held.to_compare.is_empty() && held.looked.is_none_or(|at| at.elapsed() > SETTLES) {
@@ -315,7 +317,8 @@ impl Held {
         held.to_compare.drain(..count).collect()
     }
 
-    /// Notes that this server speaks for the `groups` without a quorum, and for no others. Gives those whose advisory is due.
+    /// Records that this server responds for exactly these `groups` without a quorum. Returns the replicas whose
+    /// advisory is due.
     pub(super) fn note_stranded(&self, groups: &BTreeSet<u64>, now: Instant) -> Vec<Replica> {
         let mut due = Vec::new();
         for (group, replica) in &mut self.0.lock().by_group {
@@ -332,7 +335,8 @@ impl Held {
         due
     }
 
-    /// Beginning of the move that entry `placed` ordered: `now` at the first call for it.
+    /// Returns the start time of the move that meta log entry `placed` ordered, which is `now` at the first call for
+    /// that entry.
     pub(super) fn moving_since(&self, group: u64, placed: u64, now: GoTime) -> GoTime {
         let mut held = self.0.lock();
         let Some(replica) = held.by_group.get_mut(&group) else {
@@ -342,13 +346,13 @@ impl Held {
         replica.moved.get_or_insert((placed, now)).1
     }
 
-    /// Whether all replicas have everything.
+    /// Whether all replicas are intact.
     pub(super) fn are_whole(&self) -> bool {
         let mut held = self.all().into_iter();
         held.all(|(_, replica)| replica.is_whole())
     }
 
-    /// Replicas that have all their data and their votes again, since the last call.
+    /// Returns the replicas that have finished recovery since the last call.
     pub(super) fn note_doubts(&self) -> Vec<Replica> {
         let mut held = self.0.lock();
         let all = held.by_group.values_mut();
@@ -360,7 +364,7 @@ impl Held {
         .collect()
     }
 
-    /// Notes which streams this server leads. Gives those that it leads since the last call.
+    /// Updates the recorded leader terms. Returns the replicas that have become the leader since the last call.
     pub(super) fn note_leaders(&self, at: GoTime) -> Vec<Replica> {
         let mut elected = Vec::new();
         for replica in self.0.lock().by_group.values_mut() {

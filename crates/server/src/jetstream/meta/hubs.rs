@@ -1,5 +1,6 @@
-//! Streams of accounts that have lost their hub on this server. A server that still reaches the hub leads them and serves their
-//! consumers, so that clients behind the hub find them. This server leads on where no other one reaches the hub.
+//! Moves stream leadership off a leaf node whose account has lost its hub connection. A peer that still reaches the hub
+//! takes over, so that clients behind the hub keep their access. If no peer reaches the hub, this server remains the
+//! leader.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use super::group::MetaGroup;
 use super::held::Replica;
 use crate::peers::Peer;
 
-/// Longest time for the hand-overs of one round; the next round tries the rest.
+/// Timeout for the handovers of one poll. The next poll retries the rest.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
 impl MetaGroup {
-    /// Hands over streams whose accounts have lost their hub here.
+    /// Hands over the streams of the accounts that have lost their hub on this server.
     pub(super) async fn leave_to_connected(&self) {
         let lost = self.peers.lost_hubs();
         if lost.is_empty() {
@@ -34,7 +35,7 @@ impl MetaGroup {
     }
 }
 
-/// Servers that have not lost the hub of `account`.
+/// The servers on which `account` has not lost its hub.
 pub(super) fn connected(peers: &[Peer], account: &str) -> Vec<Peer> {
     let connected = peers.iter().filter(|peer| !peer.lost_hubs.contains(account));
     connected.cloned().collect()

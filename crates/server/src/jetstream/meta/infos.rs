@@ -1,4 +1,5 @@
-//! The group of a stream or consumer as its servers describe it: the leader, and how far behind the others are.
+//! Builds the `cluster` part of stream and consumer infos (leader, peers, lag, moves in progress), and the replica
+//! checks of `/healthz`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,12 +28,12 @@ use super::requests::Changed;
 use crate::clock;
 use crate::peers::Peer;
 
-/// Silence after which a server is not called current.
+/// Time since a peer was last seen after which it is not reported as `current`.
 const SILENCE: Duration = Duration::from_secs(10);
-/// Characters that tell groups from each other.
+/// Length of the hash in a raft group's name.
 const NAME_CHARS: usize = 8;
 
-/// The name of a server; for one that was never heard of, nats-server's text.
+/// A server's name, or nats-server's placeholder text for an unknown server.
 fn name_of(peers: &[Peer], id: ServerId) -> String {
     let known = peers.iter().find(|peer| peer.id == id);
     known.map_or_else(
@@ -48,7 +49,7 @@ fn nanos(time: Duration) -> Nanos {
     Nanos(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// The members of a group but `except`, by name, as its member here knows them.
+/// Describes the `members` of a group other than `except`, sorted by name. `status` is that of the local member.
 pub(crate) fn replicas(
     members: impl IntoIterator<Item = ServerId>,
     except: Option<ServerId>,
@@ -62,7 +63,7 @@ pub(crate) fn replicas(
         .map(|id| {
             let peer = peers.iter().find(|peer| peer.id == id);
             let heard = peer.map(|peer| peer.last_heard);
-            // Only a leader knows the progress of the others.
+            // Only the leader knows the progress of the other members.
             let matched = status.matched.get(&id).map(|at| index(*at));
             let lag = matched.map_or(0, |at| index(status.last).saturating_sub(at));
             let has_all = match matched {
@@ -83,13 +84,14 @@ pub(crate) fn replicas(
     replicas
 }
 
-/// Number of a consumer's replicas: that of its stream, but one for a consumer that ends when inactive.
+/// A consumer's replica count. By default that is the stream's, or one for a consumer that is deleted when inactive.
 pub(in crate::jetstream) fn copies(config: &ConsumerConfig, retention: Retention, all: usize) -> usize {
     let replicas = consumer::replicas(config, retention, i64::try_from(all).unwrap_or(i64::MAX));
     usize::try_from(replicas).unwrap_or(all)
 }
 
-/// Servers that are shown for a consumer with so many `copies`: its leader, and those that follow it among the stream's `members`.
+/// The peers to list for a consumer without its own raft group: its leader, and the next of the stream's `members` in
+/// ring order.
 pub(in crate::jetstream) fn consumer_servers(
     members: &BTreeSet<ServerId>,
     leader: Option<ServerId>,
@@ -100,7 +102,7 @@ pub(in crate::jetstream) fn consumer_servers(
     ring.take(copies).copied().collect()
 }
 
-/// Name of the group of a consumer with so many `copies`, as nats-server would say it; `stream` is its stream's group.
+/// The raft group name of a consumer in nats-server's format. `stream` is the stream's group id.
 pub(crate) fn consumer_group_name(stream: u64, name: &str, is_in_memory: bool, copies: usize) -> String {
     let storage = if is_in_memory { 'M' } else { 'F' };
     let which = name_hash(&format!("{stream}.{name}"), NAME_CHARS);
@@ -108,7 +110,7 @@ pub(crate) fn consumer_group_name(stream: u64, name: &str, is_in_memory: bool, c
 }
 
 impl MetaGroup {
-    /// The `cluster` of an info on a stream that is held here.
+    /// The `cluster` field of the info of a stream with a local replica.
     pub(crate) fn of_stream(&self, group: u64) -> GroupInfo {
         let assigned = self.read(|registry| registry.group(group).cloned());
         let replica = self.held.get(group);
@@ -124,11 +126,12 @@ impl MetaGroup {
             info.raft_group = assigned.raft_group();
             let leader = self.leader_of(&replica, &status);
             self.describe(&mut info, servers, &status, leader);
-            // One that has just been elected has not been noted yet.
+            // The poll may not have recorded a leader that was just elected.
             let since = replica.leads_since();
             info.leader_since = since.or_else(|| replica.leads().then(clock::wall));
             info.desired = self.desired(&assigned, &status);
-            // Operators take `current` to mean that the leader may be lost, which it may not before the new servers vote.
+            // Operators take `current` to mean that the leader can safely fail, which is not true until the new peers
+            // vote.
             let is_joint = status.members.voters.len() > 1;
             let waiting = assigned
                 .members
@@ -147,13 +150,13 @@ impl MetaGroup {
         if replica.leads() {
             return Some(self.peers.me());
         }
-        // A member remembers its last leader while there is no other.
+        // A member remembers its last leader until there is a new one, so check for a quorum.
         let there = self.peers.there();
         let is_led = status.members.has_quorum(|id| there.contains(&id));
         status.leader.filter(|_| is_led)
     }
 
-    /// Progress of a move or a change of replicas; `None` once the stream's group has the servers that the list names.
+    /// Progress of a move or a change of the replica count; `None` once exactly the assigned peers vote.
     fn desired(&self, assigned: &Assigned, status: &Status) -> Option<Desired> {
         let members = &status.members;
         let origin = self.read(|registry| registry.origin(assigned.group).cloned());
@@ -194,7 +197,7 @@ impl MetaGroup {
         })
     }
 
-    /// The entry in lists for a stream whose servers are all away: the meta group knows no more than its configuration.
+    /// The list entry of a stream whose peers are all offline. The meta state has only its config.
     pub(crate) fn offline(&self, assigned: &Assigned) -> Vec<u8> {
         let info = StreamInfo {
             config: assigned.config.clone(),
@@ -210,7 +213,7 @@ impl MetaGroup {
         json::to_vec(&InGroup::new(info, &group))
     }
 
-    /// Streams with the messages of `name`, itself and its mirrors, if it has any. Those in the cluster `near` come first.
+    /// Lists the stream `name` and its mirrors, with those in `client_cluster` first. Empty if it has no mirrors.
     pub(in crate::jetstream) fn alternates(
         &self,
         account: &str,
@@ -260,7 +263,7 @@ impl MetaGroup {
         info.replicas = replicas(servers, except, status, &peers);
     }
 
-    /// The `cluster` of an info on a consumer.
+    /// The `cluster` field of a consumer's info.
     fn of_consumer(&self, group: u64, consumer: &ConsumerInfo, leader: Option<ServerId>) -> GroupInfo {
         let mut info = GroupInfo::default();
         info.name = self.cluster();
@@ -289,7 +292,7 @@ impl MetaGroup {
         info
     }
 
-    /// An info on a consumer with its group.
+    /// Adds the `cluster` field to a consumer's info.
     pub(in crate::jetstream) fn consumer(
         &self,
         stream: &Stream,
@@ -308,14 +311,14 @@ impl MetaGroup {
         InGroup::new(info, &of)
     }
 
-    /// The `cluster` of a consumer as this server knows it, whoever serves it.
+    /// The `cluster` field of a consumer as this server knows it, regardless of which server serves it.
     pub(crate) fn of_seen(&self, group: u64, seen: &SeenConsumer) -> GroupInfo {
         let of_stream = |replica: Replica| self.leader_of(&replica, &replica.stream.replicas());
         let leader = seen.server.or_else(|| self.held.get(group).and_then(of_stream));
         self.of_consumer(group, &seen.info, leader)
     }
 
-    /// Streams held here of which others have copies.
+    /// Number of replicated streams that are assigned to this server.
     pub(crate) fn replicated(&self) -> usize {
         let me = self.peers.me();
         self.read(|registry| {
@@ -324,7 +327,7 @@ impl MetaGroup {
         })
     }
 
-    /// Whether this server follows the list, as far as it knows: it heard of the leader recently.
+    /// Whether the meta group has a leader and a quorum that are online, as far as this server knows.
     pub(crate) fn is_current(&self) -> bool {
         let status = self.status();
         let there = self.peers.there();
@@ -332,7 +335,8 @@ impl MetaGroup {
         status.leader.is_some_and(is_there) && status.members.has_quorum(is_there)
     }
 
-    /// A stream that is placed here and is missing, is catching up, or whose member has ended: its account, its name, and the reason.
+    /// Finds a stream assigned to this server whose replica is missing, catching up or has failed. Returns its account,
+    /// its name and the reason.
     pub(crate) fn lacking(&self) -> Option<(String, String, String)> {
         let me = self.peers.me();
         self.read(|registry| {
@@ -359,7 +363,7 @@ impl MetaGroup {
         })
     }
 
-    /// Account and name of a stream that only this server has, and that may have lost messages.
+    /// Account and name of a stream whose only replica is here and may have lost messages.
     pub(crate) fn stream_with_gap(&self) -> Option<(String, String)> {
         let mut held = self.held.all().into_iter();
         let (number, _) = held.find(|(_, replica)| replica.stream.has_gap.load(Ordering::Relaxed))?;
@@ -369,7 +373,7 @@ impl MetaGroup {
         })
     }
 
-    /// Whether this server leads a stream that is as the list says.
+    /// Whether this server leads the stream, and has applied or rejected its assigned config.
     pub(super) fn is_as_listed(&self, group: u64, replica: &Replica) -> bool {
         let config = replica.stream.config();
         let is_same =
@@ -378,7 +382,7 @@ impl MetaGroup {
     }
 }
 
-/// Information about a stream, in the form of lists.
+/// Encodes a stream's info for STREAM.LIST.
 pub(super) async fn listed(meta: &MetaGroup, group: u64, stream: &Stream) -> Option<Vec<u8>> {
     let info = stream.ask_read(|task| {
         let mut info = task.group.info(clock::now());
@@ -389,7 +393,7 @@ pub(super) async fn listed(meta: &MetaGroup, group: u64, stream: &Stream) -> Opt
     Some(json::to_vec(&info))
 }
 
-/// The answer to a request that made or changed a stream.
+/// Encodes the response to a request that created or changed a stream.
 pub(super) async fn answer(
     meta: &MetaGroup,
     group: u64,
@@ -398,7 +402,7 @@ pub(super) async fn answer(
 ) -> Option<Vec<u8>> {
     let mut info = stream.ask(|task| task.group.info(clock::now())).await?;
     if matches!(change, Changed::Created | Changed::Existing) {
-        // nats-server does not say here which domain it is in.
+        // nats-server omits the domain here.
         info.domain.clear();
     }
     let info = InGroup::new(info, &meta.of_stream(group));

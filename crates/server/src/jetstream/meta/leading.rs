@@ -1,4 +1,4 @@
-//! The meta leader's work for requests: asks leaders of streams, and hands leadership to other servers.
+//! Operations of the meta leader for API requests, and leadership transfers on step-down and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,19 +20,19 @@ use super::requests;
 use crate::clock;
 use crate::peers::Peer;
 
-/// Longest time for a stopping server to hand over its leadership.
+/// Timeout for a server to hand over all its leaderships.
 const HAND_OVER_MAX: Duration = Duration::from_secs(3);
-/// Most time that is added to it for the six round trips of a handover.
+/// Upper bound of the time that is added to [`HANDOVER_TIMEOUT`] for the six round trips of a handover.
 const HAND_OVER_TRAVEL_MAX: Duration = Duration::from_secs(7);
-/// Longest time for a stopping server to record its newest durable consumers.
+/// Timeout for a stopping server to record its latest durable consumers.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval of checks whether consumers have other leaders.
+/// Interval of the checks whether consumer groups have changed their leader.
 const YIELD_LOOK: Duration = Duration::from_millis(10);
-/// Longest wait for the leader of a stream that is to check a configuration.
+/// Timeout for a stream to have a leader that can validate a config.
 const ELECTION: Duration = Duration::from_secs(3);
 
 impl MetaGroup {
-    /// The stream that a request asks to move, or to move back.
+    /// Looks up the stream of a move or cancel request.
     ///
     /// # Errors
     /// 10035 for an unknown account, 10059 for an unknown stream.
@@ -44,10 +44,10 @@ impl MetaGroup {
         }
     }
 
-    /// Whether the leader of a stream takes this configuration: only it knows the consumers.
+    /// Asks the stream's leader to validate `config` against the consumers, which the meta leader does not know.
     ///
     /// # Errors
-    /// The leader's error, and 10118 without a leader.
+    /// The leader's error, or 10118 without a leader.
     pub(crate) async fn check_with_leader(
         &self,
         assigned: &Assigned,
@@ -60,7 +60,7 @@ impl MetaGroup {
         if self.is_away(assigned) {
             return Err(errors::STREAM_OFFLINE);
         }
-        // A scale-down gets a stream back that has lost most of its servers, as on nats-server.
+        // As in nats-server, scaling down recovers a stream that has lost its quorum, so it needs no leader.
         let unscaled = StreamConfig {
             num_replicas: assigned.config.num_replicas,
             ..config.clone()
@@ -79,7 +79,7 @@ impl MetaGroup {
         Err(error.map_or(errors::BAD_REQUEST, ApiError::from))
     }
 
-    /// A server by its name or by its peer id in the API.
+    /// Finds a server by its name or by the peer id that the API shows.
     pub(crate) fn server(&self, name: &str) -> Option<ServerId> {
         let peers = self.peers.all();
         let known = peers.iter().find(|peer| peer.name == name).map(|peer| peer.id);
@@ -87,12 +87,12 @@ impl MetaGroup {
         known.or_else(|| members().into_iter().find(|id| server_key(*id) == name))
     }
 
-    /// Whether all servers of a stream are known to be away.
+    /// Whether all peers of a stream are known to be offline.
     pub(crate) fn is_away(&self, assigned: &Assigned) -> bool {
         assignment::is_offline(self, assigned)
     }
 
-    /// Hands the leadership of `member`'s group to another server: one that `placement` prefers, or any.
+    /// Transfers the leadership of `member`'s group to a server that `placement` prefers, or to any server.
     ///
     /// # Errors
     /// 10005 with nats-server's texts.
@@ -104,10 +104,10 @@ impl MetaGroup {
         self.hand_over_to(member, &self.peers.all(), placement).await
     }
 
-    /// Hands the leadership of `member`'s group to one of `peers`.
+    /// Transfers the leadership of `member`'s group to one of `peers`.
     ///
     /// # Errors
-    /// As [`Self::hand_over`].
+    /// As for [`Self::hand_over`].
     pub(super) async fn hand_over_to(
         &self,
         member: &Member,
@@ -117,7 +117,7 @@ impl MetaGroup {
         leadership::transfer(member, self.peers.me(), peers, placement).await
     }
 
-    /// Chooses the server among `members` that serves a consumer after `current`.
+    /// Chooses a random eligible server among `members` to serve a consumer after `current`.
     ///
     /// # Errors
     /// 10005 with nats-server's texts.
@@ -133,13 +133,13 @@ impl MetaGroup {
         fit.get(at).copied().ok_or_else(none)
     }
 
-    /// Prepares the end of this server.
+    /// Records the latest durable consumers and hands over all leaderships, before the server stops.
     pub(crate) async fn prepare_shutdown(&self) {
         let _late = timeout(RECORD_TIMEOUT, self.record_durables()).await;
         self.hand_over_all().await;
     }
 
-    /// Hands over every leadership of this server: publishers wait a moment instead of an election.
+    /// Hands over all leaderships of this server, so that publishers see a short pause instead of an election timeout.
     pub(super) async fn hand_over_all(&self) {
         let (held, peers) = (self.held.all(), &self.peers.all());
         let streams = held.iter().map(|(group, replica)| async move {
@@ -155,7 +155,7 @@ impl MetaGroup {
             }
         };
         let all = join3(join_all(streams), meta, self.hand_over_consumers());
-        // A leader that is not ready is replaced by an election.
+        // A leadership that is not transferred in time is replaced by an election.
         let _late = timeout(
             HAND_OVER_MAX + (self.peers.round_trip() * 6).min(HAND_OVER_TRAVEL_MAX),
             all,
@@ -168,7 +168,7 @@ impl MetaGroup {
         join_all(offers).await;
     }
 
-    /// Has the consumers' own groups that are led from here log their last acks and change their leaders.
+    /// Makes the consumer groups that this server leads commit their last acks and change their leader.
     async fn hand_over_consumers(&self) {
         let (there, mut yielding) = (self.peers.there(), Vec::new());
         for (number, replica) in self.held.all() {
@@ -189,10 +189,10 @@ impl MetaGroup {
         }
     }
 
-    /// Removes all streams of an account.
+    /// Deletes all streams of an account.
     ///
     /// # Errors
-    /// 10008 when this server stops deciding meanwhile.
+    /// 10008 if this server loses the meta leadership meanwhile.
     pub(crate) async fn purge(&self, account: &str) -> Result<(), ApiError> {
         let groups: Vec<u64> = self.read(|registry| registry.of_account(account).map(|a| a.group).collect());
         for group in groups {

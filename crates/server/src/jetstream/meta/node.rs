@@ -1,4 +1,4 @@
-//! This server as a [`Node`] of the control plane.
+//! Implements [`Node`], through which the control plane in `natterjack-cluster` acts on this server.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,7 +26,7 @@ use crate::clock;
 use crate::peers::{Ask, Topic};
 use crate::spawn::aside;
 
-/// Whether a route leads to this server itself, as it does where all servers have the same list.
+/// Whether a configured route points to this server, as it does when all servers share one route list.
 async fn is_own(route: &RouteUrl, port: u16) -> bool {
     if route.port != port {
         return false;
@@ -34,7 +34,7 @@ async fn is_own(route: &RouteUrl, port: u16) -> bool {
     let Ok(mut found) = lookup_host((route.host.as_str(), port)).await else {
         return false;
     };
-    // Only addresses of this machine can be listened at.
+    // Binding succeeds only for an address of this machine.
     found.any(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
@@ -83,7 +83,7 @@ impl Node for MetaGroup {
             }
             Notice::Copied(group) => self.held.note_copied(group),
             Notice::RepairFailed(group) => self.held.put_off(group),
-            // The advisories of new leaders follow from `poll`.
+            // `poll` publishes the advisories about new leaders.
             Notice::Elected(_) | Notice::Promoting(..) => {}
         }
     }
@@ -228,13 +228,13 @@ impl Node for MetaGroup {
     }
 }
 
-/// Applies the assigned configuration, as the stream's leader.
+/// Applies the assigned config. Runs on the stream's leader.
 async fn configure(meta: &MetaGroup, replica: &Replica, assigned: &Assigned) -> Result<(), String> {
     let (config, term) = (assigned.config.clone(), replica.raft_status().term);
     let Err(error) = replica.account.configure(&replica.stream, config, false).await else {
         return Ok(());
     };
-    // After a change of leader the same configuration is worth another try.
+    // If the leader changed meanwhile, the error was not a rejection and the config is retried.
     if replica.is_leader() && replica.raft_status().term == term {
         meta.held.refuse(assigned.group, assigned.version);
     }

@@ -1,5 +1,5 @@
-//! Finds streams that have lost most of their servers. The first of the remaining ones speaks for such a stream: it answers
-//! requests in place of a leader, and publishes advisories.
+//! Detects streams that have lost their quorum. The first of the remaining peers becomes the stream's responder: it
+//! answers API requests in place of a leader, and publishes the advisories.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -11,12 +11,12 @@ use super::advisories;
 use super::group::MetaGroup;
 use super::held::Replica;
 
-/// Time without a quorum before requests are refused: a server may be restarting.
+/// Time without a quorum before requests get errors, since a peer may just be restarting.
 const CERTAIN: Duration = Duration::from_secs(4);
-/// Time until the first advisory, and between the next ones.
+/// Time until the first advisory, and between later ones.
 const ADVISORY: Duration = Duration::from_secs(10);
 
-/// A time without a quorum.
+/// An ongoing loss of quorum.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::jetstream) struct Stranded {
     since: Instant,
@@ -31,12 +31,12 @@ impl Stranded {
         }
     }
 
-    /// Whether it has lasted long enough to refuse requests.
+    /// Whether the loss has lasted long enough to respond with errors.
     pub(super) fn is_certain(&self, now: Instant) -> bool {
         now.duration_since(self.since) >= CERTAIN
     }
 
-    /// Whether an advisory is due; if so, the next one is due later.
+    /// Returns whether an advisory is due, and if so restarts the interval.
     pub(in crate::jetstream) fn take_due(&mut self, now: Instant) -> bool {
         let is_due = now.duration_since(self.advised) >= ADVISORY;
         if is_due {
@@ -47,11 +47,11 @@ impl Stranded {
 }
 
 impl MetaGroup {
-    /// Notes the streams without a quorum that this server speaks for, and announces them.
+    /// Finds the streams without a quorum that this server responds for, and publishes their advisories.
     pub(super) async fn look_for_quorums(&self) {
         let there = self.peers.there();
         let mut stranded = BTreeSet::new();
-        // Thousands of groups are not looked at while every server is there.
+        // Skip the scan, which may cover thousands of groups, while all servers are online.
         if !self.status().members.all().is_subset(&there) || self.peers.all().len() > there.len() {
             let speaks = |group, replica: &Replica| {
                 let status = replica.stream.replicas();

@@ -1,4 +1,5 @@
-//! Removes a server from the cluster. One that still runs hands its streams over, and then turns JetStream off.
+//! Removal of a server from the cluster. A removed server that is still running hands over its streams, and then
+//! disables JetStream.
 
 use std::sync::Arc;
 
@@ -10,10 +11,10 @@ use super::advisories;
 use super::group::MetaGroup;
 
 impl MetaGroup {
-    /// The member of the meta group that a request names; its `peer_id` counts before its `peer`.
+    /// Finds the meta group member that a request names. `peer_id` takes precedence over `peer`.
     ///
     /// # Errors
-    /// 10044 if there is none.
+    /// 10044 if there is no such member.
     pub(crate) fn named_member(&self, which: &request::Peer) -> Result<ServerId, ApiError> {
         let by_name = self.server(&which.peer).filter(|_| !which.peer.is_empty());
         let is_named = |id: &ServerId| match which.peer_id.as_str() {
@@ -24,7 +25,7 @@ impl MetaGroup {
         found.ok_or(errors::CLUSTER_SERVER_NOT_MEMBER)
     }
 
-    /// Notes that this server was removed.
+    /// Logs and announces that this server was removed, once.
     pub(super) fn note_removed(&self) {
         if self.peers.set_removed() {
             tracing::error!("JetStream being DISABLED, our server was removed from the cluster");
@@ -32,7 +33,7 @@ impl MetaGroup {
         }
     }
 
-    /// Turns JetStream off once this server is removed and other servers have all its streams.
+    /// Disables JetStream once this server is removed and has no replicas left.
     pub(super) fn leave_if_removed(&self) {
         if self.peers.is_removed() && self.stored().is_empty() {
             Arc::clone(&self.host).disable_jetstream();

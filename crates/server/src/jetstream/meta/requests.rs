@@ -1,4 +1,8 @@
-//! Requests between servers about the content of streams, which only a stream's leader knows. The control plane answers all others.
+//! RPCs between servers about streams and consumers, and their handlers. All other RPCs belong to the control plane in
+//! `natterjack-cluster`.
+//!
+//! Requests travel as JSON. The quoted names, the field names and the variant names are the wire format and must not
+//! change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,83 +31,84 @@ use super::infos;
 use crate::clock;
 use crate::peers::Topic;
 
-/// Interval of checks for the effect of a request.
+/// Initial interval of polling for the effect of a request.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 requests! {
-    /// Asks a stream's leader to send its info to the client at `reply`, once entry `index` of the meta log has taken effect.
+    /// Asks a stream's leader to send the stream info to the client at `reply`, once meta log entry `index` has taken
+    /// effect.
     pub(crate) SendInfo = "Served" { account: String, reply: String, group: u64, index: u64, change: Changed } -> Option<String>;
-    /// Waits until the server has removed its replica of the stream that entry `index` deleted.
+    /// Waits until the receiver has removed its replica of the stream that meta log entry `index` deleted.
     pub(crate) AwaitDeleted = "Gone" { group: u64, index: u64 } -> bool;
-    /// Asks a stream's leader what is wrong with a configuration. Both are JSON; the reply is empty if nothing is.
+    /// Asks a stream's leader to validate a config in JSON. The reply is an API error in JSON, or empty if the config
+    /// is valid.
     pub(crate) CheckConfig = "Check" { group: u64, config: String } -> Option<String>;
-    /// The infos of those streams that the server leads, or answers for while they have no quorum.
+    /// Returns the infos of those `groups` that the receiver leads, or responds for while they have no quorum.
     pub(crate) StreamInfos = "Infos" { groups: Vec<u64> } -> Vec<(u64, String)>;
-    /// The usage of an account's streams that the server leads.
+    /// Returns the usage of those streams of an account that the receiver leads.
     pub(crate) AccountUsage = "Uses" { account: String } -> Uses;
-    /// The same for several accounts, in their order.
+    /// The same for several accounts, in the given order.
     pub(crate) AccountsUsage = "UsesOfAll" { accounts: Vec<String> } -> Vec<Uses>;
-    /// An API request that a stream's leader passes on to the server that serves the consumer.
+    /// An API request that a stream's leader forwards to the server that serves the consumer.
     pub(crate) ConsumerRequest = "Consumer" {
         group: u64,
         consumer: String,
-        /// Its subject after the prefix, and its body.
+        /// The subject without the API prefix, and the body.
         request: (String, String),
-        /// Last entry that the stream's leader has applied, which the answer has to include.
+        /// The applied index of the stream's leader, which the reply must reflect.
         #[serde(default)]
         applied: u64,
     } -> Option<String>;
-    /// Names and infos of those consumers that the server serves.
+    /// Returns the names and infos of the given consumers, which the receiver serves.
     pub(crate) ConsumerInfos = "Consumers" { group: u64, names: Vec<String>, #[serde(default)] applied: u64 } -> Vec<(String, String)>;
-    /// A step in the handover of a stream's consumers.
+    /// A step in the handover of a stream or consumer.
     pub(crate) Handover = "Handover" { group: u64, request: HandoverRequest } -> Option<bool>;
-    /// Asks the leader of a consumer's own group to hand it over.
+    /// Asks the leader of a consumer's own raft group to transfer the leadership.
     pub(crate) YieldConsumer = "Yield" { group: u64, consumer: u32, to: ServerId } -> ();
-    /// Asks the meta leader to record a consumer as deleted. Was it not yet?
+    /// Asks the meta leader to add a consumer's tombstone. The reply is `false` if it existed already.
     pub(crate) AddTombstone = "Doom" { group: u64, consumer: String } -> Option<bool>;
-    /// The meta leader's tombstones of a stream's consumers, each with its entry.
+    /// Returns the meta leader's tombstones for a stream: consumer names with their log indexes.
     pub(crate) Tombstones = "Doomed" { group: u64 } -> Option<BTreeMap<String, u64>>;
-    /// Asks the meta leader to drop the tombstones up to this entry.
+    /// Asks the meta leader to drop a stream's tombstones up to log index `upto`.
     pub(crate) DropTombstones = "Bury" { group: u64, upto: u64 } -> Option<bool>;
     /// Asks the meta leader to record durable consumers. The reply is the entry's index.
     pub(crate) RecordDurables = "Durables" { group: u64, changes: Vec<(String, Option<String>)> } -> Option<u64>;
-    /// Names of the consumers of streams that the server leads, as far as they have changed.
+    /// Returns the consumer names that have changed since the cursor, for the streams that the receiver leads.
     pub(crate) ChangedNames = "ConsumerNames" { since: Cursor } -> News;
     pub(crate) ReplicaContent = "Content" { group: u64 } -> Option<Content>;
-    /// Groups and bytes of the streams that the server leads for accounts with storage limits.
+    /// Returns the group ids and sizes of the streams that the receiver leads for accounts with storage limits.
     pub(crate) StreamSizes = "Sizes" -> Vec<(u64, u64)>;
-    /// Asks the server to fetch an account that a client of the requester has logged in to.
+    /// Asks the receiver to fetch an account that a client has logged in to on the sender.
     pub(crate) FetchAccount = "Fetch" { account: String } -> ();
-    /// The server's accounts with JetStream.
+    /// Returns the receiver's accounts that have JetStream enabled.
     pub(crate) Accounts = "Accounts" -> Vec<String>;
 }
 
-/// A request that a stream's leader answers with the stream's info.
+/// The change that a [`SendInfo`] reports, which selects the response type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Changed {
-    /// The stream was created.
     Created,
-    /// It exists without having been created by this request: the request was repeated, or restored it.
+    /// The stream was restored, or an identical one existed already.
     Existing,
-    /// It got another configuration or other servers.
+    /// The config or the peers changed.
     Updated,
-    /// Its move was cancelled.
     Returned,
 }
 
 /// Usage of an account on one server.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Uses {
-    /// Groups, their bytes and how many consumers they have.
+    /// Group id, bytes and number of consumers of each stream that the server leads.
     pub(crate) streams: Vec<(u64, u64, u64)>,
-    /// Requests it answered, and of those how many it refused.
+    /// Total and failed API requests.
     pub(crate) api: (u64, u64),
-    /// For accounts with tiers: groups, a number of replicas other than the stream's, and how many consumers have it.
+    /// For accounts with tiers: a group id, a replica count that differs from the stream's, and the number of consumers
+    /// with that count.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) other_tiers: Vec<(u64, i64, u64)>,
 }
 
-/// Repeats a question, at short intervals first, until there is an answer or the time is over.
+/// Polls `check` at growing intervals until it returns a value or [`EFFECT_TIMEOUT`] has passed.
 async fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let since = Instant::now();
     while since.elapsed() < EFFECT_TIMEOUT {
@@ -116,7 +121,8 @@ async fn until<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     None
 }
 
-/// Answers a client on the way that the stream's interest went, so that it may publish at once.
+/// Sends a response to a client. It follows the same route as the stream's interest, so the client can publish
+/// immediately.
 fn tell(jetstream: &JetStream, account: &str, reply: &str, answer: &str) {
     if let Some(account) = jetstream.account(account) {
         let mut wire = account.wire();
@@ -130,12 +136,12 @@ fn stopped() -> io::Error {
 }
 
 impl MetaGroup {
-    /// Asks a server, which may be this one. `None` when there is no reply.
+    /// Sends an RPC to `server`, which may be this server. Returns `None` if there is no reply.
     pub(crate) async fn ask<R: Rpc>(&self, server: ServerId, request: &R) -> Option<R::Reply> {
         rpc::ask(self, server, request).await
     }
 
-    /// Answers other servers for as long as JetStream runs.
+    /// Registers the handlers for RPCs and snapshot requests from other servers.
     pub(super) fn listen(self: &Arc<Self>) {
         let (weak, peers) = (Arc::downgrade(self), Arc::downgrade(&self.peers));
         self.peers.answering(
@@ -149,7 +155,8 @@ impl MetaGroup {
                     let request = Envelope::decode(&body)?;
                     match group {
                         Some(group) => group.answer(from, request).await,
-                        // A removed server stops only after it has handed all replicas over, and no recovery is to wait for it.
+                        // A removed server stops only after it has handed over all replicas. Report that, so that no
+                        // recovery waits for it.
                         None if is_removed && request.is::<Inspect>() => {
                             rpc::encode_reply::<Inspect>(&Some(Holding::Nothing))
                         }
@@ -194,7 +201,7 @@ impl MetaGroup {
         rpc::answer(self, from, request).await
     }
 
-    /// Waits until the replica of `group`, which entry `index` deleted, is gone.
+    /// Waits until the local replica of `group`, which meta log entry `index` deleted, is closed.
     async fn has_removed(&self, group: u64, index: u64) -> bool {
         self.has_applied(index).await;
         let gone = until(|| self.held.get(group).is_none().then_some(())).await;
@@ -218,7 +225,7 @@ impl MetaGroup {
         self.held.get(group)?.content().await
     }
 
-    /// The stream of `group` once this server leads it and has what entry `index` says.
+    /// Returns the stream's info once meta log entry `index` has taken effect, if this server leads the stream.
     async fn served(&self, group: u64, index: u64, change: Changed) -> Option<String> {
         let look = || match self.held.get(group)? {
             replica if self.is_as_listed(group, &replica) => Some(Some(replica)),

@@ -1,5 +1,9 @@
-//! Restores streams from archives in a cluster. The server that leads the meta group has the archive, and sends its content to
-//! the leader of the new stream. That stream has no subjects until it is whole, so that nobody publishes in between.
+//! Restores a stream from an archive in clustered mode.
+//!
+//! The meta leader receives the archive. It creates the stream without subjects, mirror or sources, so that no other
+//! message gets in, and sends the content in chunks to the stream's leader. Then it commits the real config. If a step
+//! fails, or the stream's leader changes, the stream is deleted. A crash of the meta leader leaves the partly filled
+//! stream with its placeholder config.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,14 +29,14 @@ use super::requests::{self, Changed};
 use crate::clock;
 use crate::peers::{Ask, Topic};
 
-/// The new stream has a leader within this time.
+/// Timeout for the new stream to have a leader.
 const LEADER_MAX: Duration = Duration::from_secs(10);
-/// Between looks for it.
+/// Delay between attempts to reach that leader.
 const AGAIN: Duration = Duration::from_millis(20);
-/// Bytes of messages that are given together, unless a single one is larger.
+/// Bytes of messages after which a chunk is sent.
 const PART_BYTES: usize = 4 << 20;
 
-/// An entry of an archive.
+/// An archive entry on the wire.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Item {
     #[prost(bytes = "vec", tag = "1")]
@@ -47,30 +51,30 @@ struct Item {
     payload: Vec<u8>,
 }
 
-/// A part of an archive, for the leader of a group.
+/// A chunk of an archive, sent to the stream's leader.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Part {
     #[prost(uint64, tag = "1")]
     group: u64,
-    /// Messages, or with `is_end` consumers.
+    /// Messages, or consumers if `is_end` is set.
     #[prost(message, repeated, tag = "2")]
     items: Vec<Item>,
     #[prost(bool, tag = "3")]
     is_end: bool,
-    /// At the end: the last message.
+    /// With `is_end`: the stream's last sequence.
     #[prost(uint64, tag = "4")]
     last: u64,
 }
 
-/// Outcome of a [`Part`].
+/// The reply to an [`ArchiveChunk`].
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Taken {
-    /// The error, as JSON; empty for none.
+    /// The API error as JSON; empty on success.
     #[prost(string, tag = "1")]
     error: String,
 }
 
-/// The stream that is filled, on whichever server leads it.
+/// The stream being restored, on whichever server leads it.
 struct Elsewhere<'a> {
     group: &'a MetaGroup,
     assigned: Arc<Assigned>,
@@ -78,7 +82,8 @@ struct Elsewhere<'a> {
 }
 
 impl Elsewhere<'_> {
-    /// Sends a part to the leader. If another server leads by now, this fails: that one lacks the earlier parts.
+    /// Sends a chunk to the stream's leader. Fails if the leader has changed, since the new one may lack earlier
+    /// chunks.
     async fn give(&self, part: Part) -> Result<(), ApiError> {
         let body = Bytes::from(part.encode_to_vec());
         let since = Instant::now();
@@ -173,7 +178,7 @@ impl Part {
 }
 
 impl MetaGroup {
-    /// Takes parts of archives for streams that this server leads, for as long as JetStream runs.
+    /// Registers the handler that stores archive chunks in the streams that this server leads.
     pub(super) fn take_archives(self: &Arc<Self>) {
         let group = Arc::downgrade(self);
         let handler = move |_from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
@@ -194,10 +199,10 @@ impl MetaGroup {
         self.peers.answering(Topic::Stream, Box::new(handler));
     }
 
-    /// Makes a stream from the archive in `path`, and sends the answer to the requester.
+    /// Restores a stream from the archive in `path`. Returns the API response.
     ///
     /// # Errors
-    /// Reason why the stream cannot be made; nothing is left of it then.
+    /// Why the restore failed. The partly restored stream is deleted.
     pub(crate) async fn restore(
         &self,
         account: &JsAccount,

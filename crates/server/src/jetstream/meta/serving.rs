@@ -1,4 +1,5 @@
-//! Consumers that another server serves than the one that leads their stream: reports and questions between the two.
+//! RPCs between a stream's leader and the followers that serve its consumers: progress reports to the leader, and
+//! forwarded API requests from it.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -15,7 +16,8 @@ use super::held::Replica;
 use super::requests::ConsumerRequest;
 use crate::peers::{Ask, Peers, Topic};
 
-/// Sends `report` to the leader of the stream of `group`, if that is known. An unanswered report is sent again.
+/// Sends `report` about stream `group` to its `leader`, without waiting for the reply. The stream resends reports that
+/// get lost.
 pub(in crate::jetstream) fn report(
     peers: &Arc<Peers>,
     topic: Topic,
@@ -36,7 +38,8 @@ pub(in crate::jetstream) fn report(
 }
 
 impl MetaGroup {
-    /// Has streams that this server leads `take` the reports of `topic`, for as long as JetStream runs.
+    /// Registers a handler that passes the reports of `topic` to `on_report`, in the task of a stream that this server
+    /// leads.
     pub(super) fn take_reports(self: &Arc<Self>, topic: Topic, take: fn(&mut StreamTask, ServerId, &[u8])) {
         let group = Arc::downgrade(self);
         let handler = move |from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
@@ -57,7 +60,7 @@ impl MetaGroup {
         self.peers.answering(topic, Box::new(handler));
     }
 
-    /// Answers a request on a consumer that is served here.
+    /// Handles a forwarded API request about a consumer that this server serves.
     pub(super) async fn answer_on_consumer(&self, asked: ConsumerRequest) -> Option<String> {
         let ConsumerRequest {
             group,
@@ -73,7 +76,7 @@ impl MetaGroup {
         told.await.flatten()
     }
 
-    /// Has this server hand the leadership of a consumer's own group to `to`.
+    /// Starts to transfer the leadership of a consumer's own raft group to `to`.
     pub(super) fn yield_consumer(&self, group: u64, consumer: u32, to: ServerId) {
         if let Some(replica) = self.held.get(group) {
             replica
@@ -82,7 +85,7 @@ impl MetaGroup {
         }
     }
 
-    /// Names of consumers that are served here, of those in `names`, with all about them.
+    /// Returns the names and infos of the consumers `names`, once this replica has applied log index `applied`.
     pub(super) async fn consumers_here(
         &self,
         group: u64,
@@ -100,7 +103,8 @@ impl MetaGroup {
         infos.await.flatten().unwrap_or_default()
     }
 
-    /// Has streams that are led from here serve consumers themselves whose servers are away, or have no replica any more.
+    /// For the streams that this server leads, takes back the consumers whose server is offline, is no longer a peer,
+    /// or has lost the account's hub.
     pub(super) fn recall_consumers(&self) {
         let mut peers = None;
         for (_, replica) in self.held.all() {
@@ -110,7 +114,7 @@ impl MetaGroup {
             let peers = peers.get_or_insert_with(|| self.peers.all());
             let members = replica.stream.replicas().members.all();
             let account = &*replica.account.account.name;
-            // If this server has lost the account's hub too, it serves no better.
+            // If this server has lost the account's hub too, taking the consumer back does not help.
             let has_hub = !self.peers.lost_hubs().contains(account);
             let there = peers.iter().filter(|peer| {
                 let is_cut_off = has_hub && peer.lost_hubs.contains(account);

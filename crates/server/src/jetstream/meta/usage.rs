@@ -1,5 +1,5 @@
-//! The usage of accounts in the whole cluster, for their infos and their storage limits. Streams that only other servers have
-//! count against the limits after up to [`AGAIN`]; streams with a replica here count at once.
+//! Cluster-wide usage of accounts, for account infos and storage limits. Streams with a local replica count against the
+//! limits immediately, other streams after up to [`SYNC_INTERVAL`].
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
@@ -23,16 +23,16 @@ use super::group::MetaGroup;
 use super::requests::{self, AccountUsage, AccountsUsage};
 use crate::clock;
 
-/// Between two counts.
+/// Interval at which the sizes of remote streams are fetched.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Longest time that a monitoring page waits for another server.
+/// How long a monitoring endpoint waits for another server.
 const MONITORING_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn is_limited(account: &JsAccount) -> bool {
     account.is_enabled() && account.environment.load().allowances.limits_bytes()
 }
 
-/// Numbers of a stream's consumers by their replicas, where those differ from the stream's.
+/// Counts a stream's consumers by replica count, where that differs from the stream's.
 fn other_tiers(task: &mut StreamTask) -> BTreeMap<i64, u64> {
     let stream = task.group.stream().config();
     let (retention, all) = (stream.retention, stream.num_replicas.max(1));
@@ -48,7 +48,7 @@ fn other_tiers(task: &mut StreamTask) -> BTreeMap<i64, u64> {
 }
 
 impl MetaGroup {
-    /// Usage of the streams of `account` that this server leads, without the tiers of consumers.
+    /// Usage of the streams of `account` that this server leads, without `other_tiers`.
     fn totals(&self, account: &JsAccount) -> Uses {
         let groups: Vec<u64> = self.read(|registry| {
             let own = registry.of_account(&account.account.name);
@@ -92,7 +92,7 @@ impl MetaGroup {
         uses
     }
 
-    /// The same for monitoring, which does not show tiers.
+    /// The same for several accounts, without consumer tiers, which monitoring does not show.
     pub(super) fn uses_of_all(&self, jetstream: &JetStream, names: &[String]) -> Vec<Uses> {
         let uses = |name: &String| jetstream.account(name).map(|account| self.totals(&account));
         names.iter().map(|name| uses(name).unwrap_or_default()).collect()
@@ -109,7 +109,7 @@ impl MetaGroup {
         self.sum(account, &uses.iter().collect::<Vec<_>>())
     }
 
-    /// The same for a monitoring page: one request to each server, and no long wait for any.
+    /// The same for a monitoring endpoint: sends one request per server, with a short timeout.
     pub(crate) async fn account_infos(&self, accounts: &[Arc<JsAccount>]) -> Vec<AccountInfo> {
         let question = AccountsUsage {
             accounts: accounts.iter().map(|one| one.account.name.to_string()).collect(),
@@ -125,7 +125,7 @@ impl MetaGroup {
         accounts.iter().enumerate().map(info).collect()
     }
 
-    /// Bytes and consumers of a stream for which no leader answered, as far as this server knows them.
+    /// Bytes and consumers of a stream whose leader did not reply, as far as this server knows them.
     fn last_known(&self, group: u64) -> (u64, u64) {
         let bytes = self
             .held
@@ -186,7 +186,7 @@ impl MetaGroup {
         }
     }
 
-    /// Groups and sizes of the streams that this server leads for accounts with storage limits.
+    /// Group ids and sizes of the streams that this server leads for accounts with storage limits.
     pub(super) fn sizes(&self) -> Vec<(u64, u64)> {
         let held = self.held.all().into_iter();
         let led = held.filter(|(_, replica)| is_limited(&replica.account) && replica.leads());
@@ -194,7 +194,7 @@ impl MetaGroup {
             .collect()
     }
 
-    /// Streams of accounts with storage limits that have no replica here.
+    /// The streams without a local replica, for accounts with storage limits.
     fn elsewhere(&self, jetstream: &JetStream) -> Vec<(Arc<JsAccount>, Arc<Assigned>)> {
         let mut found = Vec::new();
         for account in jetstream.accounts().into_iter().filter(|a| is_limited(a)) {
@@ -208,9 +208,9 @@ impl MetaGroup {
     }
 }
 
-/// Runs for as long as JetStream does.
+/// Charges the sizes of remote streams to their accounts until JetStream shuts down.
 pub(super) async fn share(group: Weak<MetaGroup>, jetstream: Weak<JetStream>) {
-    // Size and charge of each stream. One without a leader keeps its last size.
+    // Size and charge of each stream. A stream without a leader keeps its last known size.
     let mut counted: HashMap<u64, (u64, Charge)> = HashMap::new();
     loop {
         clock::pause(AGAIN).await;

@@ -1,4 +1,4 @@
-//! Closes replicas, and deletes their files or sets them aside.
+//! Closes replicas, and deletes or quarantines their files.
 
 use std::future::ready;
 
@@ -20,7 +20,7 @@ use crate::jetstream::{JetStream, services, strays, upstream};
 use crate::spawn::aside;
 
 impl JsAccount {
-    /// Stops this server's replica of stream `name`, whose group is `number`.
+    /// Stops the local replica of stream `name`, and disposes of its files.
     pub(in crate::jetstream) async fn unhost(&self, number: u64, name: &str, disposal: Disposal) {
         let Some(stream) = self.streams.write().remove(name) else {
             return;
@@ -63,7 +63,7 @@ impl JsAccount {
 }
 
 impl JetStream {
-    /// Disposes of a replica that was not opened since the start, as `decide` says for the creation time of its stream.
+    /// Disposes of a stored replica that is not open. `decide` gets the stream's creation time, if that is known.
     pub(in crate::jetstream) async fn dispose_stored(
         &self,
         number: u64,
@@ -120,7 +120,8 @@ impl JetStream {
         for number in self.group_logs(number) {
             self.remove_group_log(number).await;
         }
-        // In both orders, a restart in between never takes the rest for a stream of its own.
+        // Both branches order their steps so that a restart in between never takes the remaining files for a standalone
+        // stream.
         if disposal == Disposal::SetAside {
             save_log(&mut group, log).await?;
             drop(group);
@@ -135,14 +136,14 @@ impl JetStream {
             Ok(()) => self.change(LocalEntry::Unhost(number)).await,
             failed => failed,
         };
-        // Also after a failure, which may be for lack of space.
+        // Delete the data even if recording failed, since the cause may be a full disk.
         log.release();
         group.into_store().destroy();
         recorded
     }
 }
 
-/// Applies the rest of `log` and saves a checkpoint, so that the stream's folder has all messages without the journal.
+/// Applies the rest of `log` and writes a checkpoint, so that the stream's folder has all messages without the journal.
 async fn save_log(group: &mut StreamGroup, log: &MemberLog) -> Result<(), String> {
     let applied = group.applied();
     let mut replay = |index, body| group.replay(&Committed { index, body }, clock::now(), &mut Silent);

@@ -1,4 +1,4 @@
-//! A stream with three replicas in one process: servers with a disk each, and members that reach each other by memory.
+//! Tests of an R3 stream in one process: three servers with a store each, whose raft members are connected in memory.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -29,7 +29,7 @@ use crate::server::Server;
 
 const ALL: [ServerId; 3] = [1, 2, 3];
 
-/// The members that can be reached.
+/// The reachable members.
 #[derive(Clone, Default)]
 struct Net(Arc<Mutex<BTreeMap<ServerId, Arc<Member>>>>);
 
@@ -38,7 +38,7 @@ impl Net {
         self.0.lock().get(&id).cloned()
     }
 
-    /// Heartbeats and elections of a member, until it cannot be reached any more.
+    /// Runs a member's heartbeats and elections until it is removed from the network.
     async fn schedule(self, me: ServerId, member: Arc<Member>) {
         let (begin, mut elections) = (Instant::now(), Elections::new(me, 0));
         while self.member(me).is_some_and(|there| Arc::ptr_eq(&there, &member)) {
@@ -69,7 +69,7 @@ impl Transport for Net {
     }
 }
 
-/// Takes a member off the net when it is dropped.
+/// Removes a member from the network when it is dropped.
 struct Reachable(Net, ServerId);
 
 impl Drop for Reachable {
@@ -107,7 +107,7 @@ async fn wait(time: Duration) {
     clock::pause(time).await;
 }
 
-/// Calls `look` until it returns something.
+/// Polls `check` until it returns a value.
 pub(in crate::jetstream) async fn until<T, F: Future<Output = Option<T>>>(
     what: &str,
     mut look: impl FnMut() -> F,
@@ -125,7 +125,7 @@ pub(in crate::jetstream) async fn until<T, F: Future<Output = Option<T>>>(
     }
 }
 
-/// Collects the events.
+/// Collects the reply subjects and payloads of received messages.
 #[derive(Debug, Default)]
 struct Inbound(Mutex<Vec<(String, String)>>);
 
@@ -142,7 +142,7 @@ impl Service for Inbound {
     }
 }
 
-/// Has a client of `server` send a request, and waits for `count` answers.
+/// Sends a request inside `server`, and waits for `count` replies.
 pub(in crate::jetstream) async fn ask(
     server: &Arc<Server>,
     subject: &str,
@@ -169,7 +169,7 @@ pub(in crate::jetstream) async fn ask(
     std::mem::take(&mut *heard.0.lock())
 }
 
-/// A server with its clients.
+/// A server with its store.
 struct Node {
     id: ServerId,
     server: Arc<Server>,
@@ -231,7 +231,6 @@ impl Node {
         self.account().host_at(&opening, network).await.unwrap();
     }
 
-    /// Turns JetStream off, or on again.
     async fn turn(&self, on: bool) {
         let mut options = self.server.live.load().options.clone();
         options.jetstream.enabled = on;
@@ -239,7 +238,6 @@ impl Node {
         restart_jetstream(&self.server).await;
     }
 
-    /// Sends a request and waits for `count` answers.
     async fn ask(&self, subject: &str, payload: &str, count: usize) -> Vec<(String, String)> {
         ask(&self.server, subject, payload, count).await
     }
@@ -252,7 +250,7 @@ impl Node {
         }
     }
 
-    /// Takes messages from the consumer, acknowledges them and gives them.
+    /// Pulls and acknowledges `count` messages, and returns their payloads.
     async fn consume(&self, count: usize) -> Vec<String> {
         let pull = format!(r#"{{"batch":{count}}}"#);
         let taken = self.ask("$JS.API.CONSUMER.MSG.NEXT.S.c", &pull, count).await;
@@ -327,7 +325,7 @@ async fn a_stream_is_served_on_after_its_leader_goes() {
     };
     jetstream.dispose_stored(77, decide).await.unwrap();
     assert!(jetstream.stored_replicas().is_empty());
-    // The store removes files behind its other work.
+    // The store removes files in the background.
     let streams = jetstream.folder.join("streams");
     until("nothing is left", || async {
         let left = std::fs::read_dir(&streams).unwrap().count();

@@ -1,14 +1,13 @@
-//! Sets the stream's gates to the memory that waits for the disk, a quorum or another stream.
+//! Updates a stream's backpressure from the bytes that wait for the disk, a quorum or a republish target.
 
 use super::{Log, StreamTask};
 
-/// Size of committed entries that a leader's own disk may lack before they count as unapplied, bytes.
+/// Bytes of committed entries that the leader's own disk may lag behind before they count as backlog.
 const UNSYNCED_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Size of messages whose copy to a segment may fail before they count as unapplied, bytes.
+/// Bytes of messages that may fail to be copied to a segment before they count as backlog.
 const STUCK_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 impl StreamTask {
-    /// Updates the gates.
     pub(super) fn note_backlog(&mut self) {
         let unsynced = match &self.log {
             Log::Member(part) if !self.follows => part
@@ -20,7 +19,7 @@ impl StreamTask {
             _ => 0,
         };
         if unsynced > 0 {
-            // No event reports that the leader's own disk has caught up.
+            // No event reports that the leader's disk has caught up, so poll through the upkeep.
             self.upkeep_soon();
         }
         let stuck = usize::try_from(self.group.store().stuck_bytes()).unwrap_or(usize::MAX);
@@ -30,7 +29,8 @@ impl StreamTask {
             .unapplied
             .set(self.group.unapplied_bytes().saturating_add(applied));
         backlog.unlogged.set(self.group.unlogged_bytes());
-        // Only republished messages hold publishers: a single advisory for a stalled stream should not.
+        // Only republishing streams pass on backpressure. A single advisory to a stalled stream should not throttle
+        // publishers.
         if let Some(gate) = self.wire.lane.gate.take()
             && gate.is_full()
             && self.group.stream().config().republish.is_some()

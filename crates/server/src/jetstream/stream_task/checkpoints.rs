@@ -1,4 +1,8 @@
-//! Upkeep and checkpoints of the stream's store, and waits while it is overloaded.
+//! Runs the upkeep and the checkpoints of a stream's store, and waits while that store is overloaded.
+//!
+//! A checkpoint saves the stream's state at its applied index, and recovery replays the log entries after it. A
+//! standalone stream first waits until it has no entries in flight; a replica checkpoints immediately. If the server
+//! crashes before a checkpoint is durable, recovery starts from the previous one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,15 +14,15 @@ use super::{BEHIND, StreamTask};
 use crate::clock;
 use crate::jetstream::inbox::{Inbox, Item};
 
-/// Interval of upkeep while the stream changes, nanoseconds.
+/// Interval of upkeep while the stream changes.
 const UPKEEP_NS: u64 = 250_000_000;
-/// Interval of upkeep while background work finishes, nanoseconds.
+/// Minimum interval of upkeep when the store asks for it.
 const UPKEEP_BUSY_NS: u64 = 10_000_000;
-/// Delay after which silent background work is checked, nanoseconds.
+/// Interval of upkeep while a background job runs, in case the job does not wake the task.
 const UPKEEP_SILENT_NS: u64 = 1_000_000_000;
 
 impl StreamTask {
-    /// Gives the store time to copy its tail, and installs the result.
+    /// Runs the upkeep of an overloaded store, and waits briefly for it to copy its buffered messages to a segment.
     pub(super) async fn catch_up(&mut self) {
         self.upkeep(clock::now());
         if self.group.store().is_behind() {
@@ -27,7 +31,7 @@ impl StreamTask {
         }
     }
 
-    /// Runs the store's upkeep and schedules the next, which for an idle stream is never.
+    /// Runs the store's upkeep and schedules the next one. An idle stream schedules none.
     pub(super) fn upkeep(&mut self, now: Now) {
         let upkeep = self.group.store().upkeep(now.wall_ns);
         self.purge_log();
@@ -44,17 +48,17 @@ impl StreamTask {
         self.note_backlog();
     }
 
-    /// Schedules upkeep soon, because the stream changed.
+    /// Schedules upkeep within [`UPKEEP_INTERVAL_NS`], because the stream has changed.
     pub(super) fn stir(&mut self) {
         self.upkeep_at = self.upkeep_at.min(self.upkept_at.saturating_add(UPKEEP_NS));
     }
 
-    /// Runs upkeep in the next round, because the store asks for it.
+    /// Schedules upkeep within [`UPKEEP_SOON_NS`], because the store asks for it.
     pub(in crate::jetstream) fn upkeep_soon(&mut self) {
         self.upkeep_at = self.upkeep_at.min(self.upkept_at.saturating_add(UPKEEP_BUSY_NS));
     }
 
-    /// Has the store wake the stream when background work has ended.
+    /// Registers a callback with which the store wakes this task when a background job has ended.
     pub(super) fn listen_to_store(&mut self) {
         let stream = Arc::downgrade(&self.stream);
         self.group.store().wake_with(Box::new(move || {
@@ -65,7 +69,8 @@ impl StreamTask {
         }));
     }
 
-    /// Waits for all entries in flight, then makes a checkpoint. New events wait in `backlog`.
+    /// Waits for all in-flight entries, and then starts a checkpoint. Other events that arrive meanwhile go to
+    /// `backlog`.
     pub(super) async fn checkpoint(&mut self, backlog: &mut VecDeque<Inbox>) {
         if self.checkpoint_part() {
             return;
@@ -95,18 +100,18 @@ impl StreamTask {
         self.group.store().checkpoint(applied, state.into());
     }
 
-    /// Makes a last checkpoint before the server stops, for a replica or if that speeds up the next start.
+    /// Stops serving before a shutdown. Starts a final checkpoint for a replica, or if that speeds up the next start.
     pub(in crate::jetstream) fn stop(&mut self) {
         self.is_off = true;
         crate::jetstream::services::silence(&self.stream, &self.wire.lane.account);
         self.stop_offering_pulls();
         self.leave();
         self.group.stop(&mut self.wire);
-        // Collects a finished checkpoint, which would block the next.
+        // Collect a finished checkpoint, which would block the next one.
         let _busy = self.group.store().upkeep(clock::now().wall_ns);
         let applied = self.group.applied();
         let is_far_ahead = self.group.store().is_far_ahead(applied);
-        // A restarted replica applies its log only once it has a leader, and shows its checkpoint until then.
+        // A restarted replica applies its log only once it has a leader, and reports its checkpoint's state until then.
         if self.checkpoint_part() {
             self.wire.lane.flush();
             return;

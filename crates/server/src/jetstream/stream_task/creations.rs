@@ -1,5 +1,5 @@
-//! Creates and updates consumers one at a time: each request sees the result of the one before, so that names, limits
-//! and filters hold for concurrent requests.
+//! Serialises the creation and update of consumers. Each request sees the result of the previous one, so that the
+//! checks of names, limits and filters hold for concurrent requests.
 
 use std::collections::VecDeque;
 
@@ -11,14 +11,14 @@ use crate::jetstream::inbox::Call;
 /// Queue of requests that create or update consumers.
 #[derive(Default)]
 pub(super) struct Creations {
-    /// Whether one is in flight.
+    /// Whether a proposal is in flight.
     under_way: bool,
-    /// Requests that came since.
+    /// Requests that wait for that proposal.
     waiting: VecDeque<Call>,
 }
 
 impl StreamTask {
-    /// Runs `request` once no other is in flight.
+    /// Runs `request` once no other creation is in flight.
     pub(in crate::jetstream) fn create_in_turn(&mut self, request: Call) {
         if self.creations.under_way {
             self.creations.waiting.push_back(request);
@@ -27,7 +27,7 @@ impl StreamTask {
         }
     }
 
-    /// Proposes a consumer; `then` gets the outcome, and the next request runs.
+    /// Proposes a consumer, passes the outcome to `continuation`, and then runs the next queued requests.
     pub(in crate::jetstream) fn propose_consumer(
         &mut self,
         command: Command,
@@ -37,8 +37,8 @@ impl StreamTask {
         self.propose(command, move |task, outcome| {
             task.creations.under_way = false;
             then(task, outcome);
-            // The answer is flushed before the round sends messages: clients set limits and names between the answer
-            // and the first message.
+            // Flush the response before this round delivers messages, since clients set up limits and names between the
+            // response and the first message.
             task.wire.lane.flush();
             while !task.creations.under_way
                 && let Some(next) = task.creations.waiting.pop_front()

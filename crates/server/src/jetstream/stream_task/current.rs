@@ -1,5 +1,8 @@
-//! Keeps followers from answering direct gets with old data. A follower takes part once it has caught up, and answers when it
-//! has applied the entries that it knows of: a client may have the leader's ack before the follower hears of the commit.
+//! Keeps followers from answering direct gets with stale data.
+//!
+//! A client may have the leader's ack before a follower learns of the commit. So a follower defers each get until it
+//! has applied all entries that it knew of when the get arrived. It subscribes to direct gets only once it has caught
+//! up, and unsubscribes when it falls behind.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -10,29 +13,29 @@ use super::{Log, StreamTask};
 use crate::clock;
 use crate::jetstream::inbox::Call;
 
-/// Longest wait of a direct get, nanoseconds: without a quorum the last entries are never committed.
+/// How long a get is deferred at most. Without a quorum the last entries are never committed.
 const WAIT_NS: u64 = 50_000_000;
 
-/// A direct get that waits for an entry.
+/// A read that waits for a log entry to be applied.
 struct Held {
     entry: LogIndex,
     until_ns: u64,
     call: Call,
 }
 
-/// Direct gets that a follower holds back, oldest first.
+/// The reads that a follower has deferred, oldest first.
 #[derive(Default)]
 pub(super) struct HeldGets(VecDeque<Held>);
 
 impl HeldGets {
-    /// Time at which the oldest is answered anyway.
+    /// When the oldest read times out and is answered anyway.
     pub(super) fn deadline_ns(&self) -> Option<u64> {
         self.0.front().map(|held| held.until_ns)
     }
 }
 
 impl StreamTask {
-    /// Runs the direct get `read` once this replica has what the client may know of.
+    /// Runs `read` once this replica has applied every entry that the client may know of.
     pub(in crate::jetstream) fn read_current(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
         let last = match &self.log {
             Log::Member(part) if self.follows => part.driver.last_known(),
@@ -41,7 +44,7 @@ impl StreamTask {
         self.read_after(last, read);
     }
 
-    /// Runs `read` once this replica has applied `entry`, if it follows.
+    /// Runs `read` once a follower has applied `entry`. A leader does not wait for it.
     pub(in crate::jetstream) fn read_after(
         &mut self,
         entry: Option<LogIndex>,
@@ -61,12 +64,12 @@ impl StreamTask {
         }
     }
 
-    /// Answers held direct gets whose entry is applied or whose time is over. In the latter case a follower that lacks
-    /// committed entries leaves further ones to the others.
+    /// Runs the deferred reads whose entry is applied or that have timed out. After a timeout, a follower that lacks
+    /// committed entries leaves further direct gets to its peers.
     pub(super) fn release_gets(&mut self, now_ns: u64) {
         let Log::Member(part) = &self.log else { return };
         let (applied, commit) = (part.driver.applied(), part.driver.member().leader_commit());
-        // Its member is being replaced, or the server stops.
+        // The member is being replaced, or the server is stopping.
         let is_out = !part.driver.raft.is_attached();
         let mut has_waited = false;
         let is_due = |held: &mut Held| held.entry <= applied || held.until_ns <= now_ns;
@@ -85,7 +88,7 @@ impl StreamTask {
         }
     }
 
-    /// Stops or resumes taking direct gets.
+    /// Unsubscribes from direct gets while this replica lags, and subscribes again afterwards.
     pub(super) fn set_lagging(&self, lags: bool) {
         if self.stream.lags.swap(lags, Ordering::Relaxed) != lags {
             self.listen();

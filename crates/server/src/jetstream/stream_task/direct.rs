@@ -1,4 +1,4 @@
-//! Direct get: answers with messages instead of JSON.
+//! Direct get, which responds with the stored messages themselves instead of JSON.
 
 use natterjack_jetstream::Effects as _;
 use natterjack_jetstream::direct::{self, Answer, Many};
@@ -11,13 +11,13 @@ use super::StreamTask;
 use crate::router::message::no_responders;
 
 impl StreamTask {
-    /// Refuses a message that requires a higher API level than this server's.
+    /// Rejects a request that requires a higher API level than this server has.
     pub(in crate::jetstream) fn refuse_level(&mut self, reply: &[u8]) {
         status(self, reply, "412 Required Api Level");
     }
 
-    /// Answers a request on `subject` with "no responders" if this server leads the stream, and it has no such
-    /// `consumer`. For an ack, a consumer that expects none counts as missing.
+    /// Sends "no responders" for a request on `subject`, if this server leads the stream and `consumer` does not exist.
+    /// For an ack, a consumer that expects no acks counts as missing.
     pub(in crate::jetstream) fn refuse_without_consumer(
         &mut self,
         subject: &[u8],
@@ -33,8 +33,7 @@ impl StreamTask {
         }
     }
 
-    /// Answers a direct get; `subject` is the part of the request's subject after the stream's name, which may be
-    /// empty.
+    /// Handles a direct get. `subject` is the part of the request's subject after the stream's name, and may be empty.
     pub(in crate::jetstream) fn get_direct(&mut self, reply: &[u8], subject: &[u8], body: &[u8]) {
         match answer(self, subject, body) {
             Ok((Answer::One(message), no_headers)) => one(self, reply, &message, None, no_headers),
@@ -70,10 +69,10 @@ fn answer(task: &mut StreamTask, subject: &[u8], body: &[u8]) -> Result<(Answer,
         wanted.last_by_subj = String::from_utf8_lossy(subject).into_owned();
     }
     direct::check(&wanted)?;
-    // The batch is queued at once, and must not make its reader a slow consumer.
+    // The whole batch is queued at once, and must not turn its reader into a slow consumer.
     let most = task.wire.host.options().limits.max_pending_bytes as u64 / 2;
     let found = direct::answer(task.group.store(), &wanted, most)?;
-    // Answers for several subjects always have headers.
+    // Responses to a `multi_last` request always have headers.
     Ok((found, wanted.no_hdr && wanted.multi_last.is_empty()))
 }
 
@@ -88,7 +87,7 @@ fn one(task: &mut StreamTask, reply: &[u8], message: &Message, batch: Option<(u6
 }
 
 fn several(task: &mut StreamTask, reply: &[u8], many: &Many, no_headers: bool) {
-    // As on nats-server, each header counts the messages still to come.
+    // As in nats-server, each message's header counts the messages that remain.
     let counted = many.pending + many.messages.len() as u64;
     let mut left = counted;
     let mut last = 0;

@@ -1,5 +1,6 @@
-//! Keeps a replaced leader from answering STREAM.MSG.GET with old data. A leader that was suspended or cut off learns late of
-//! its successor, so it answers only if its member had a lease when the read arrived, or later.
+//! Leader leases, which keep a deposed leader from answering STREAM.MSG.GET with stale data. A paused or partitioned
+//! leader learns of its successor late, so it answers a read only if it held a lease at some time since the read
+//! arrived.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,21 +10,23 @@ use super::{Log, StreamTask};
 use crate::clock;
 use crate::jetstream::inbox::Call;
 
-/// Most reads that wait for a lease. Clients repeat further ones.
+/// Maximum number of reads that wait for a lease. Further ones are dropped, and clients retry them.
 const READS_MAX: usize = 10_000;
-/// Longest wait for a lease: clients have given up by then.
+/// How long a read waits for a lease. Its client has timed out by then.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Delay between two attempts to renew a lease.
 const AGAIN: Duration = Duration::from_millis(10);
 
-/// Reads that wait for a lease with their times of arrival, oldest first. An attempt to renew it is under way while there are any.
+/// Reads that wait for a lease, with their arrival times, oldest first. A renewal is in progress whenever this is not
+/// empty.
 #[derive(Default)]
 pub(super) struct Unleased {
     reads: VecDeque<(Instant, Call)>,
 }
 
 impl StreamTask {
-    /// Runs `read` once this server is sure to lead the stream, or never: the client then asks the next leader.
+    /// Runs `read` once a lease confirms that this server leads the stream. Otherwise drops it, and the client retries
+    /// with the next leader.
     pub(in crate::jetstream) fn read_as_leader(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
         if self.unleased.reads.is_empty() {
             if self.had_lease(Duration::ZERO) {

@@ -4,11 +4,10 @@ use natterjack_raft::Solo;
 
 use super::part::Part;
 
-/// The log of a stream.
 pub(in crate::jetstream) enum Log {
-    /// For a stream on this server alone.
+    /// The local log of a standalone stream.
     Solo(Solo),
-    /// For a replicated stream.
+    /// The raft log of a clustered stream.
     Member(Box<Part>),
 }
 

@@ -1,4 +1,4 @@
-//! Refuses messages when a stream's queue is full: answers the publishers, and logs it now and then.
+//! Rejects messages when a stream's queue is full: sends the publishers an error, and logs it with a rate limit.
 
 use natterjack_jetstream::{Effects as _, Now};
 use natterjack_jsapi::{errors, pub_ack};
@@ -6,11 +6,11 @@ use natterjack_jsapi::{errors, pub_ack};
 use super::StreamTask;
 use crate::jetstream::inbox::{Inbox, Refused};
 
-/// Interval of log lines for one stream, nanoseconds.
+/// Minimum interval between log lines for one stream.
 const SAY_EVERY_NS: u64 = 1_000_000_000;
 
 impl StreamTask {
-    /// Answers the publisher of a refused message.
+    /// Sends a 429 response to the publisher of a rejected message.
     pub(super) fn turn_away(&mut self, inbox: &Inbox, refused: &Refused, now: Now) {
         if now.mono_ns >= self.say_at {
             self.say_at = now.mono_ns.saturating_add(SAY_EVERY_NS);

@@ -1,4 +1,9 @@
-//! The task of a replicated stream: handles events of the raft member, and serves clients while this server leads.
+//! The stream task's side of replication: proposes to the raft member, applies its events, and switches between the
+//! leader and follower roles.
+//!
+//! A replica starts as a follower. Once elected and caught up, it subscribes to the stream's subjects. When it is
+//! deposed, it drops its open requests without a response, since their entries may still be committed. The reconciler
+//! can suspend it to install a snapshot or to replace a failed member, and resumes it afterwards.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -18,10 +23,10 @@ use crate::jetstream::reach::GroupNetwork;
 use crate::jetstream::{services, storage, upstream};
 use crate::spawn::{LONG_BYTES, aside};
 
-/// Error while most disks are full, in the words of a single server.
+/// The error while too many peers have a full disk. It matches a standalone server's text.
 const FULL: &str = "no space left on device";
 
-/// This server's part in the stream's raft group.
+/// A stream's connection to its raft group.
 pub(in crate::jetstream) struct Part {
     pub(in crate::jetstream) driver: ReplicaDriver,
     pub(in crate::jetstream) network: Arc<dyn GroupNetwork>,
@@ -29,8 +34,8 @@ pub(in crate::jetstream) struct Part {
 }
 
 impl Part {
-    /// Proposes the group's decisions to the log. While most disks are full it refuses messages, which nobody could
-    /// confirm, and returns their outcomes.
+    /// Proposes the stream's pending entries. While too many peers have a full disk to commit them, rejects the
+    /// messages instead and returns their outcomes.
     pub(super) fn propose(
         &mut self,
         group: &mut StreamGroup,
@@ -46,7 +51,7 @@ impl Part {
         while let Some(proposal) = group.take_proposal(now) {
             match proposal.body {
                 EntryBody::Messages(_) => refused.extend(group.refused(proposal, FULL, fx)),
-                // The command may free space.
+                // Commands are still proposed, since they may free space.
                 EntryBody::Command(_) => replica.send(group, member, proposal),
             }
         }
@@ -118,7 +123,7 @@ impl StreamTask {
         }
     }
 
-    /// Saves followers work that only reads would need, unless they answer direct gets or serve consumers.
+    /// Lets followers skip work that only reads need, unless they answer direct gets or serve consumers.
     pub(super) fn spare_followers(&mut self) {
         let Log::Member(part) = &self.log else { return };
         let config = self.group.stream().config();
@@ -128,13 +133,13 @@ impl StreamTask {
         self.group.store().set_unread(is_unread);
     }
 
-    /// Publishes the configuration after an entry changed it.
+    /// Publishes the stream's config if a log entry has changed it.
     pub(super) fn note_config(&mut self) {
         if *self.stream.config() == *self.group.stream().config() {
             return;
         }
         let config = Arc::new(self.group.stream().config().clone());
-        // The number of replicas decides the tier, and how often each byte counts.
+        // The replica count selects the tier, and how many times each byte is charged.
         if let Log::Member(part) = &self.log
             && let Some(account) = part.account.upgrade()
         {
@@ -145,7 +150,7 @@ impl StreamTask {
         self.listen();
     }
 
-    /// Begins to lead the stream.
+    /// Starts serving as the stream's leader.
     fn elected(&mut self, term: u64) {
         self.follows = false;
         self.group.propose_first_config();
@@ -164,7 +169,7 @@ impl StreamTask {
         );
     }
 
-    /// Stops leading the stream. Clients with open proposals get no answer, since these may still be committed.
+    /// Stops serving as the leader. Clients with open proposals get no response, since those may still be committed.
     pub(super) fn deposed(&mut self, told: Vec<(Ticket, Outcome)>) {
         self.follows = true;
         self.stream.leads.store(0, Ordering::Release);
@@ -180,7 +185,7 @@ impl StreamTask {
         self.wire.lane.flush();
     }
 
-    /// Subscribes according to this server's role.
+    /// Updates a replica's subscriptions and sourcing to match this server's role.
     pub(in crate::jetstream) fn listen(&self) {
         let Log::Member(part) = &self.log else { return };
         if self.is_off {
@@ -192,7 +197,7 @@ impl StreamTask {
         }
     }
 
-    /// Makes a checkpoint at once if the stream is replicated; returns `false` otherwise.
+    /// Starts a checkpoint immediately if the stream is a replica. Returns `false` for a standalone stream.
     pub(super) fn checkpoint_part(&mut self) -> bool {
         let Log::Member(part) = &mut self.log else {
             return false;
@@ -202,14 +207,14 @@ impl StreamTask {
         true
     }
 
-    /// Releases log entries that a durable checkpoint covers.
+    /// Purges the log entries that a durable checkpoint covers.
     pub(super) fn purge_log(&mut self) {
         if let Log::Member(part) = &mut self.log {
             part.driver.purge_log(&mut self.group);
         }
     }
 
-    /// Summary of the stream for comparison with other replicas.
+    /// The digest for comparison with the peers; `None` while the replica is suspended or has applied nothing.
     pub(in crate::jetstream) fn content(&mut self) -> Option<Content> {
         let Log::Member(part) = &self.log else { return None };
         let applied = Some(part.driver.applied().0).filter(|at| *at > 0 && !part.driver.is_suspended())?;
@@ -219,7 +224,7 @@ impl StreamTask {
         })
     }
 
-    /// Runs a step of the reconciler, and publishes what it has changed.
+    /// Runs a step of the reconciler, and publishes the resulting state and config.
     pub(in crate::jetstream) fn drive<T>(
         &mut self,
         work: impl FnOnce(&mut ReplicaDriver, &mut StreamGroup, Now) -> T,
@@ -239,7 +244,7 @@ impl StreamTask {
         Some(outcome)
     }
 
-    /// Leaves the raft group until [`Self::resume`], and returns the member to be stopped.
+    /// Detaches from the raft group until [`Self::resume`]. Returns the member, which the caller must stop.
     pub(in crate::jetstream) fn suspend(&mut self, lack: Option<Lack>) -> Option<Arc<Member>> {
         let Log::Member(part) = &mut self.log else {
             return None;
@@ -267,7 +272,7 @@ impl StreamTask {
         });
     }
 
-    /// Attaches the new member. If it did not start, the reconciler tries again.
+    /// Attaches the new member. If it failed to start, the reconciler tries again.
     fn install_member(&mut self, started: std::io::Result<Started>) {
         let Log::Member(part) = &mut self.log else { return };
         if let Err(error) = part.driver.install(started) {
@@ -280,7 +285,7 @@ impl StreamTask {
         *self.stream.lacks.lock() = None;
     }
 
-    /// Leaves the raft group.
+    /// Detaches from the stream's raft group and its consumer groups, for a shutdown.
     pub(in crate::jetstream) fn leave(&mut self) {
         self.leave_groups();
         if let Log::Member(part) = &mut self.log {

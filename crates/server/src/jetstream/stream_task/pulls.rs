@@ -1,8 +1,8 @@
-//! Carries pull requests over a change of the server that serves their consumer.
+//! Preserves waiting pull requests when their consumer moves to another server.
 //!
-//! A server that stops serving a consumer offers the waiting requests to the others, and the successor continues them. In
-//! case it crashes instead, it keeps the other replicas supplied with copies. These lag behind the deliveries, so a successor
-//! ends most of them with a status rather than send a client more than it asked for.
+//! A server that stops serving a consumer offers the waiting pulls to its peers, and the successor adopts them. To
+//! cover a crash, it also sends its peers copies of the pulls while it serves. Those copies lag behind the deliveries,
+//! so a successor ends most of them with a status rather than send a client more messages than it asked for.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -18,42 +18,43 @@ use crate::clock;
 use crate::jetstream::meta::{Encoded, MetaGroup, MissedRequest};
 use crate::router::message::Routed;
 
-/// Least time between two updates of the copies.
+/// Minimum interval between two updates of the copies.
 const SHARE_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval at which copies are sent again, for replicas that missed them or have restarted.
+/// Interval at which copies are resent, for peers that missed them or have restarted.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
-/// Delay before new copies are sent a second time: a replica may have been starting, or have dropped them for a late offer.
+/// Delay before new copies are sent a second time. A peer may have been starting, or may have dropped them because of a
+/// late offer.
 const REPEAT_DELAY: Duration = Duration::from_millis(100);
-/// Time that a successor leaves its predecessor to offer the requests themselves.
+/// How long a successor waits for its predecessor's offer before it falls back to the copies.
 const OFFER_DELAY: Duration = Duration::from_millis(150);
-/// Least number of consumers with copies at which dead requests are dropped.
+/// Number of consumers with copies above which expired pulls are pruned.
 const PRUNE_MIN: usize = 64;
-/// Most pulls and acks that are kept during the move of a consumer.
+/// Maximum number of pulls and acks that are collected while a consumer moves.
 const MISSED_MAX: usize = 4096;
-/// Largest body of those, bytes.
+/// Maximum body size of a collected pull or ack.
 const MISSED_BYTES_MAX: usize = 512;
 
-/// Pull requests that do not wait at a consumer here.
+/// State for the transfer of pull requests between servers.
 #[derive(Default)]
 pub(super) struct Pulls {
-    /// Copies of the requests that wait at other servers, by consumer, each with its server.
+    /// Copies of the pulls that wait on other servers, by consumer, each with its server.
     copies: HashMap<u32, (ServerId, WaitingPulls)>,
     prune_at: usize,
-    /// Consumers with requests of which the other replicas have no copies yet.
+    /// Consumers with pulls that have not been copied to the peers yet.
     unshared: BTreeSet<u32>,
     is_sharing: bool,
-    /// Consumers whose copies are sent again later. A timer runs while there are any.
+    /// Consumers whose copies are resent after [`REFRESH_INTERVAL`]. A timer runs while this is not empty.
     to_refresh: BTreeSet<u32>,
-    /// The same for the second sending of new copies.
+    /// The same for [`REPEAT_DELAY`].
     to_repeat: BTreeSet<u32>,
     /// Consumers for which one of those timers has fired.
     due: BTreeSet<u32>,
-    /// Pulls and acks for consumers that are moving, which the stream's leader keeps for their next server.
+    /// Pulls and acks for moving consumers, which the stream's leader collects for their next server.
     missed: HashMap<u32, Vec<MissedRequest>>,
 }
 
 impl StreamTask {
-    /// The meta group, and the number of the stream's group in it.
+    /// The meta group, and the stream's raft group id.
     fn meta_group(&self) -> Option<(Arc<MetaGroup>, u64)> {
         let Log::Member(part) = &self.log else { return None };
         let meta = Arc::clone(part.account.upgrade()?.jetstream.group()?);
@@ -73,7 +74,7 @@ impl StreamTask {
         }
     }
 
-    /// Sends copies of new requests to the other replicas, unless earlier ones are on their way.
+    /// Sends copies of new and due pulls to the peers, unless an earlier update is still in flight.
     pub(super) fn share_pulls(&mut self) {
         if self.pulls.is_sharing || (self.pulls.unshared.is_empty() && self.pulls.due.is_empty()) {
             return;
@@ -119,7 +120,7 @@ impl StreamTask {
         waiting(&mut self.pulls).insert(id);
     }
 
-    /// Keeps copies of the requests that wait at server `from`.
+    /// Stores copies of the pulls that wait on server `from`.
     pub(in crate::jetstream) fn keep_pull_copies(&mut self, from: ServerId, copies: &[(u32, Encoded)]) {
         let now = clock::now();
         let decode =
@@ -134,7 +135,8 @@ impl StreamTask {
         }
     }
 
-    /// Ends or continues the requests that waited at the previous server of consumer `id`, unless that server offers them soon.
+    /// Recovers the pulls of consumer `id` from their copies, unless its previous server offers them within
+    /// [`OFFER_DELAY`].
     pub(in crate::jetstream) fn end_orphaned_pulls(&self, id: u32) {
         if !self.pulls.copies.contains_key(&id) {
             return;
@@ -156,7 +158,7 @@ impl StreamTask {
         });
     }
 
-    /// Offers the requests of consumers that left this server to their successors. Ends those that nobody takes.
+    /// Offers the pulls of consumers that have left this server to their successors. Ends those that no peer adopts.
     pub(in crate::jetstream) fn offer_pulls(&mut self) {
         let moved = self.wire.moved_pulls.as_mut().map(std::mem::take);
         for (id, pulls) in moved.into_iter().flatten() {
@@ -176,20 +178,20 @@ impl StreamTask {
         }
     }
 
-    /// Ends later pulls with a status instead of offering them to a successor, because this server is stopping.
+    /// From now on ends pulls with a status instead of offering them, because this replica is stopping.
     pub(super) fn stop_offering_pulls(&mut self) {
         self.offer_pulls();
         self.wire.moved_pulls = None;
     }
 
-    /// Continues the requests that server `from` offers; `None` unless this server serves their consumer.
+    /// Adopts the pulls that server `from` offers. Returns `None` unless this server serves their consumer.
     pub(in crate::jetstream) fn adopt_pulls(
         &mut self,
         from: ServerId,
         id: u32,
         pulls: &Encoded,
     ) -> Option<bool> {
-        // The successor's own copies may have overtaken the offer.
+        // Drop only the sender's copies: those of the successor may have overtaken the offer.
         if self
             .pulls
             .copies
@@ -205,15 +207,15 @@ impl StreamTask {
         Some(true)
     }
 
-    /// Begins to keep the pulls and acks for consumer `id` that this server cannot handle. Drops the pulls kept so far:
-    /// the consumer's present server has got them too.
+    /// Starts to collect the pulls and acks for consumer `id` that this server cannot handle. Drops the pulls collected
+    /// so far, since the consumer's current server has received them too.
     pub(in crate::jetstream) fn collect_missed(&mut self, id: u32) {
         let missed = self.pulls.missed.entry(id).or_default();
         missed.retain(|request| request.ack_subject.is_some());
         self.stream.has_moving_consumers.store(true, Ordering::Release);
     }
 
-    /// Ends [`Self::collect_missed`], and returns what was kept.
+    /// Stops [`Self::collect_missed`], and returns the collected requests.
     pub(in crate::jetstream) fn take_missed(&mut self, id: u32) -> Vec<MissedRequest> {
         let missed = self.pulls.missed.remove(&id).unwrap_or_default();
         let is_any_left = !self.pulls.missed.is_empty();
@@ -223,7 +225,8 @@ impl StreamTask {
         missed
     }
 
-    /// Returns whether another server serves consumer `id`, and keeps the pull or ack if the consumer is moving.
+    /// Returns whether another server serves consumer `id`. If so, and the consumer is moving, collects the pull or
+    /// ack.
     pub(super) fn misses(&mut self, id: u32, message: &Routed<'_>, is_ack: bool) -> bool {
         if self.group.consumers().served_by(id).is_none() {
             return false;
@@ -241,7 +244,8 @@ impl StreamTask {
         true
     }
 
-    /// Handles the pulls and acks that arrived while consumer `id` moved here; `None` if it is not here yet.
+    /// Handles the pulls and acks that arrived while consumer `id` was moving here. Returns `None` if this server does
+    /// not serve it yet.
     pub(in crate::jetstream) fn replay_missed(&mut self, id: u32, missed: &[MissedRequest]) -> Option<bool> {
         self.serves_consumer(id).then_some(())?;
         for request in missed {

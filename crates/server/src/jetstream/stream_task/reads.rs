@@ -1,6 +1,6 @@
-//! Delays reads until messages in flight are stored. A client may publish without an ack, or see a republished message,
-//! and then read it at once: a read after such a message is answered when that is stored. So are reads after acks that
-//! remove messages. No other read waits.
+//! Read-your-writes for in-flight entries. A client may publish without waiting for an ack, or see a republished
+//! message, and then read that message immediately. Such a read is deferred until the message is stored. Likewise, a
+//! read after an ack that removes messages waits for the removal. No other read is deferred.
 
 use natterjack_jetstream::StreamGroup;
 use natterjack_store::Seq;
@@ -8,11 +8,10 @@ use natterjack_store::Seq;
 use super::StreamTask;
 use crate::jetstream::inbox::Call;
 
-/// A delayed read.
 pub(super) struct Read {
-    /// Waits for this message to be stored.
+    /// The message that must be stored first.
     message: Option<Seq>,
-    /// Waits for finished messages to be removed.
+    /// The removal of acknowledged messages that must complete first.
     removal: Option<u64>,
     call: Call,
 }
@@ -25,7 +24,7 @@ impl Read {
 }
 
 impl StreamTask {
-    /// Runs `read` now, or once the messages it may ask for are stored.
+    /// Runs `read` now, or once the in-flight changes that it may depend on are applied.
     pub(in crate::jetstream) fn read(&mut self, read: impl FnOnce(&mut Self) + Send + 'static) {
         let (message, removal) = (self.group.awaited(), self.group.awaited_removal());
         if message.is_none() && removal.is_none() {
@@ -38,14 +37,14 @@ impl StreamTask {
         });
     }
 
-    /// Runs delayed reads that are ready.
+    /// Runs the deferred reads that are ready, in order.
     pub(super) fn read_on(&mut self) {
         while let Some(read) = self.reads.pop_front_if(|read| read.is_ready(&self.group)) {
             (read.call)(self);
         }
     }
 
-    /// Runs all delayed reads at once.
+    /// Runs all deferred reads, ready or not.
     pub(super) fn read_all(&mut self) {
         for read in std::mem::take(&mut self.reads) {
             (read.call)(self);

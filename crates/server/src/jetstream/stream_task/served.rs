@@ -1,5 +1,5 @@
-//! Consumers of a replicated stream that another server than the stream's leader serves: sends reports to the leader,
-//! and clients to the serving server.
+//! Consumers that a follower serves instead of the stream's leader: tracks which server serves each consumer, reports
+//! progress to the leader, and moves consumers between servers.
 
 use std::sync::atomic::Ordering;
 
@@ -15,26 +15,26 @@ use crate::jetstream::meta::{consumer_elected, copies};
 /// The server that serves a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::jetstream) enum ServedBy {
-    /// This server, since this time.
+    /// This server, since the given time.
     Here(GoTime),
     /// Another server.
     Server(ServerId),
-    /// None, until a hand-over is committed.
+    /// No server, until a handover is committed.
     Nobody,
 }
 
-/// A consumer as its stream's leader knows it.
+/// A consumer's config and servers, as the stream's leader knows them.
 #[derive(Debug)]
 pub(in crate::jetstream) struct Placed {
     pub(in crate::jetstream) id: u32,
     pub(in crate::jetstream) config: ConsumerConfig,
     pub(in crate::jetstream) served_by: ServedBy,
-    /// Members of its own group, if it has one.
+    /// Members of the consumer's own raft group, if it has one.
     pub(in crate::jetstream) own_servers: Option<Vec<ServerId>>,
 }
 
 impl StreamTask {
-    /// The server that serves a consumer.
+    /// Returns the server that serves consumer `id`.
     pub(in crate::jetstream) fn served_by(&mut self, id: u32) -> ServedBy {
         let of_group = self.group.consumer_group(id).map(|group| group.leader);
         let consumers = self.group.consumers();
@@ -48,7 +48,7 @@ impl StreamTask {
         }
     }
 
-    /// Reports the consumers that this server serves to the stream's leader.
+    /// Reports the progress of the locally served consumers to the stream's leader.
     pub(super) fn report(&mut self, now: Now) {
         let Log::Member(part) = &mut self.log else { return };
         if !part.driver.raft.is_attached() {
@@ -59,12 +59,13 @@ impl StreamTask {
         }
     }
 
-    /// Takes another server's report. Called at the stream's leader.
+    /// Handles a follower's report. Runs on the stream's leader.
     pub(in crate::jetstream) fn take_report(&mut self, from: ServerId, report: &[u8]) {
         self.group.on_report(from, report, clock::now());
     }
 
-    /// Updates subscriptions for consumers that came to this server or left it. Returns whether there were any.
+    /// Updates routing and interest for the consumers that have moved to or from this server. Returns whether there
+    /// were any.
     pub(in crate::jetstream) fn settle_moved(&mut self) -> bool {
         let moved = self.group.consumers().take_moved();
         if moved.is_empty() {
@@ -84,7 +85,7 @@ impl StreamTask {
         true
     }
 
-    /// Logs and publishes that this server now serves these consumers, if the stream is replicated.
+    /// Announces this server as the new leader of those consumers in `ids` that are replicated.
     pub(in crate::jetstream) fn tell_of_leader(&mut self, ids: &[u32]) {
         let Log::Member(part) = &self.log else { return };
         let members = part.driver.member().status().members.all();
@@ -107,7 +108,7 @@ impl StreamTask {
         }
     }
 
-    /// Takes back consumers whose servers `is_there` rejects.
+    /// On the stream's leader, takes back the consumers whose server fails `is_available`.
     pub(in crate::jetstream) fn recall(&mut self, is_there: impl Fn(ServerId) -> bool) {
         if self.follows {
             return;
@@ -122,7 +123,8 @@ impl StreamTask {
         }
     }
 
-    /// Hands consumer `id` to `server`. Returns `false` if it has a group of its own that another server leads.
+    /// Starts to move consumer `id` to `server`. Returns `false` if the consumer has its own group and another server
+    /// leads that.
     pub(in crate::jetstream) fn hand_over(&mut self, id: u32, server: ServerId) -> bool {
         if self.group.consumer_group(id).is_some() {
             return self.group.yield_group(id, server);
@@ -131,7 +133,6 @@ impl StreamTask {
         true
     }
 
-    /// Configuration and servers of a consumer.
     pub(in crate::jetstream) fn placement_of(&mut self, name: &str) -> Option<Placed> {
         let id = self.group.consumers().lookup(name)?;
         Some(Placed {
@@ -142,13 +143,13 @@ impl StreamTask {
         })
     }
 
-    /// Stops serving consumers while another server leads the stream.
+    /// Stops serving consumers on this follower, and ends their pull requests.
     pub(super) fn forsake(&mut self) {
         self.group.forsake(&mut self.wire);
         self.settle_consumers();
     }
 
-    /// Number of the stream's raft group.
+    /// The stream's raft group id.
     pub(in crate::jetstream) fn group_number(&self) -> Option<u64> {
         let Log::Member(part) = &self.log else { return None };
         let account = part.account.upgrade()?;

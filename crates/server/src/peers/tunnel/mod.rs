@@ -1,8 +1,10 @@
-//! Raft channels between a leaf node that [extends](crate::leaf::extension) its hub's JetStream and the servers of other clusters.
+//! Raft channels between a leaf node that [extends](crate::leaf::extension) its hub's JetStream and the servers of
+//! other clusters.
 //!
-//! A leaf node may reach a single server of the hub, through a load balancer or a web proxy, and nobody can dial it. So these
-//! channels are tunnelled through messages of the system account, which reach every server over the existing links, under their
-//! TLS and logins. The leaf node announces itself, and each server that hears that opens its channels to it.
+//! A leaf node may reach only one server of the hub, through a load balancer or a web proxy, and cannot be dialled. So
+//! its channels are tunnelled through system account messages, which reach every server over the existing links,
+//! protected by their TLS and logins. The leaf node announces itself periodically, and each server that receives the
+//! announcement opens its channels to it.
 
 mod stream;
 
@@ -24,17 +26,17 @@ use crate::router::sub::{Service, Sub};
 use crate::server::Server;
 use stream::{Inlet, Packet};
 
-/// All subjects of tunnels. Links to other JetStream systems deny them, also those of nats-server.
+/// All tunnel subjects. Links to other JetStream systems deny them, including links to nats-server.
 pub(crate) const SUBJECTS: &str = "$NRG.NJ.>";
 const ANNOUNCEMENTS: &[u8] = b"$NRG.NJ.announce";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
-/// Two channels in each direction to as many servers as the directory holds.
+/// Two channels in each direction, for as many servers as the directory holds.
 const TUNNELS_MAX: usize = 4096;
 
-/// The open tunnels, by their random numbers.
+/// The open tunnels, by their random ids.
 pub(super) type Tunnels = HashMap<u64, Inlet>;
 
-/// A server's description of itself: in an announcement, and when it opens a tunnel.
+/// A server's identity, sent in announcements and when it opens a tunnel.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Introduction {
     #[prost(string, tag = "1")]
@@ -54,7 +56,7 @@ impl Introduction {
         }
     }
 
-    /// Its identity, unless it is invalid or in this cluster, whose servers connect directly.
+    /// Returns the identity, unless it is invalid or belongs to this cluster, whose servers connect directly.
     fn outsider(self, peers: &Peers) -> Option<Identity> {
         let Self { id, name, cluster } = self;
         let is_valid = !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -67,7 +69,7 @@ fn inbox(id: &str) -> Vec<u8> {
     format!("$NRG.NJ.{id}").into_bytes()
 }
 
-/// Publishes `message` in the lane's account; returns whether there is interest in `subject`.
+/// Publishes `message` in the dispatcher's account. Returns whether `subject` has interest.
 fn publish(lane: &mut Lane, subject: &[u8], message: &impl Message) -> bool {
     let body = message.encode_to_vec();
     let is_heard = lane.route(&Routed {
@@ -113,12 +115,12 @@ pub(super) fn start(server: &Arc<Server>, peers: &Arc<Peers>) {
 /// Opens a tunnel to `server`.
 ///
 /// # Errors
-/// `ConnectionRefused` if nobody listens for it.
+/// `ConnectionRefused` if that server's subject has no subscriber.
 pub(super) fn open(peers: &Arc<Peers>, server: &Identity) -> io::Result<DuplexStream> {
     stream::start(peers, rand::random(), &server.id, Some(Introduction::of(peers)))
 }
 
-/// The subscriber of this server's announcements and packets.
+/// Receives announcements, and the packets for this server.
 #[derive(Debug)]
 struct Listener(Weak<Peers>);
 

@@ -1,5 +1,5 @@
-//! One tunnel: a byte stream over messages. Links keep messages in order but lose them when they reconnect, so a gap closes the
-//! tunnel, and the channel is opened again as after a broken TCP connection.
+//! One tunnel: a byte stream over NATS messages. Links keep messages in order but lose some when they reconnect. A gap
+//! therefore closes the tunnel, and the channel is reopened as after a broken TCP connection.
 
 use std::cmp::Ordering;
 use std::collections::hash_map::Entry;
@@ -17,15 +17,15 @@ use super::{Introduction, TUNNELS_MAX, inbox, publish, system_lane};
 use crate::peers::Peers;
 use crate::router::lane::Lane;
 
-/// Data in one packet; far below any usual `max_payload`.
+/// Maximum data in one packet, far below any usual `max_payload`.
 const PACKET_BYTES: usize = 16 << 10;
 /// Room for the other fields of a packet.
 const ENVELOPE_BYTES: usize = 64;
-/// Unacknowledged bytes. Heartbeats and clients' messages share the link, and wait behind this much at most.
+/// Maximum unacknowledged bytes. Heartbeats and client messages share the link, and wait behind at most this much.
 const WINDOW_BYTES: u64 = 512 << 10;
-/// Packets that wait for the tunnel's task.
+/// Maximum number of packets that wait for the tunnel's task.
 const QUEUE: usize = 4096;
-/// Wait for the first packet of the other side. HTTP/2 pings notice a later silence.
+/// Timeout for the other side's first packet. HTTP/2 pings detect a later silence.
 const FIRST_PACKET_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -47,7 +47,7 @@ pub(super) struct Packet {
     closes: bool,
 }
 
-/// Takes the packets of one tunnel.
+/// Receives the packets of one tunnel.
 #[derive(Debug)]
 pub(in crate::peers) struct Inlet {
     packets: mpsc::Sender<Packet>,
@@ -55,7 +55,7 @@ pub(in crate::peers) struct Inlet {
 }
 
 impl Inlet {
-    /// Never waits: a packet without room is dropped, which leaves a gap.
+    /// Never blocks. If the queue is full the packet is dropped, which leaves a gap.
     pub(super) fn push(&self, packet: Packet) -> bool {
         if packet.acknowledged > 0 {
             self.acknowledged
@@ -80,7 +80,8 @@ impl Outlet {
     }
 }
 
-/// Starts this end of `tunnel`, which leads to the server with the id `to`. The opening end passes its `introduction`.
+/// Starts the local end of `tunnel`, which leads to the server with the id `to`. The opening end passes its
+/// `introduction`.
 pub(super) fn start(
     peers: &Arc<Peers>,
     tunnel: u64,
@@ -137,7 +138,7 @@ pub(super) fn start(
     Ok(stream)
 }
 
-/// Publishes the bytes of `reader` until it ends or nobody listens.
+/// Publishes the bytes of `reader` until it ends or the subject has no subscriber.
 async fn send(
     mut reader: impl AsyncRead + Unpin,
     packet_bytes: usize,
@@ -171,7 +172,7 @@ async fn receive(
     while !packet.closes {
         match packet.offset.cmp(&received) {
             Ordering::Greater => return None,
-            // Two links of the system account to one hub deliver each packet twice.
+            // A duplicate: with two system account links to one hub, each packet arrives twice.
             Ordering::Less => {}
             Ordering::Equal => {
                 writer.write_all(&packet.data).await.ok()?;

@@ -1,4 +1,5 @@
-//! Comparing by itself, and in a cluster of servers in this process, one of which lacks a message that it says it has.
+//! Tests of divergence detection: the majority rule, and an in-process cluster in which one replica silently loses a
+//! message.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ fn a_replica_that_differs_from_most_is_odd() {
 
 /// Starts a cluster of `count` servers.
 pub(in crate::jetstream) async fn cluster(folder: &Path, count: usize) -> Vec<Arc<Server>> {
-    // Linux gives a bound port to nobody else, yet lets a server listen there, since this socket does not.
+    // Linux does not hand out a bound port again, but lets a server listen on it, since this socket does not listen.
     let reserve = |_| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
@@ -46,7 +47,7 @@ pub(in crate::jetstream) async fn cluster(folder: &Path, count: usize) -> Vec<Ar
     servers
 }
 
-/// Starts server `n` of a cluster, without a port for clients.
+/// Starts server `n` of a cluster, without a client port.
 async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Server> {
     let file = folder.join(format!("{n}.conf"));
     let routes: Vec<String> = ports
@@ -75,7 +76,7 @@ async fn start(folder: &Path, n: usize, ports: &[u16]) -> Arc<Server> {
     server
 }
 
-/// The only replica of a server, with the number of its group.
+/// A server's only replica, with its group id.
 fn replica(server: &Server) -> Option<(u64, Replica)> {
     server.jetstream()?.group()?.held.all().pop()
 }
@@ -92,7 +93,7 @@ async fn contents(servers: &[Arc<Server>]) -> Option<Vec<Content>> {
 async fn a_replica_that_differs_takes_everything_from_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let servers = cluster(folder.path(), 3).await;
-    // The leader answers itself: it may not know the subscriptions of the others yet.
+    // Send the request through the meta leader, which may not know the other servers' subscriptions yet.
     let chief = until("a leader of the cluster", || async {
         let leads = |server: &&Arc<Server>| {
             let jetstream = server.jetstream();

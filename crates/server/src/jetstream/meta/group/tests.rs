@@ -1,4 +1,4 @@
-//! The meta group in a cluster of servers in this process.
+//! Tests of the meta group in an in-process cluster.
 
 use bytes::Bytes;
 use natterjack_raft::member::Flight;

@@ -1,5 +1,5 @@
-//! The part of a stream's leader in its consumers' groups: tells the state machine which servers there are, announces lost
-//! quorums, and holds requests that need a consumer's exact state.
+//! The stream leader's duties for consumer groups: plans which groups exist on which servers, announces their lost
+//! quorums, and parks requests that need a consumer's exact state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -14,25 +14,25 @@ use crate::clock;
 use crate::jetstream::inbox::Call;
 use crate::jetstream::meta::{Stranded, consumer_quorum_lost};
 
-/// Longest wait of a request for the end of a group, nanoseconds; its client has given up by then.
+/// How long a request waits for a consumer group to close. Its client has timed out by then.
 const PARKED_NS: u64 = 10_000_000_000;
-/// Most requests that wait; further ones get no answer.
+/// Maximum number of parked requests. Further ones are dropped.
 const PARKED_MAX: usize = 256;
 
-/// A request that waits for the end of a consumer's group.
+/// A request that waits for a consumer's group to close.
 struct Parked {
     consumer: u32,
     until_ns: u64,
     call: Call,
 }
 
-/// State that only counts while this server leads the stream.
+/// State that is used only while this server leads the stream.
 #[derive(Default)]
 pub(super) struct Leading {
-    /// Whether a consumer lacked its group after the last plan.
+    /// Whether a consumer still needed a group at the last check.
     lacked: bool,
     parked: Vec<Parked>,
-    /// Groups without a quorum, by token.
+    /// The groups without a quorum, by token.
     stranded: BTreeMap<u32, Stranded>,
 }
 
@@ -43,7 +43,7 @@ impl StreamTask {
         !std::mem::replace(&mut self.groups.leading.lacked, lacks) && lacks
     }
 
-    /// Founds and ends groups, if this server leads the stream.
+    /// Creates and closes consumer groups, if this server leads the stream.
     pub(super) fn plan_groups(&mut self, cluster: &Cluster, now: Now) {
         let Some(meta) = cluster.meta().filter(|_| !self.follows) else {
             self.groups.leading = Leading::default();
@@ -75,14 +75,14 @@ impl StreamTask {
         }
     }
 
-    /// Error for requests about a consumer whose own group has no quorum.
+    /// The error for requests about a consumer whose own group has no quorum.
     pub(in crate::jetstream) fn refusal_of_group(&self, id: u32) -> Option<ApiError> {
         let group = self.group.consumer_group(id)?;
         refusal(&group.servers, &self.cluster()?.peers.there())
     }
 
-    /// Runs `call` once the stream has the exact state of consumer `id`. Its own group ends for that, and is founded again
-    /// afterwards.
+    /// Runs `call` once the stream has the exact state of consumer `id`. If the consumer has its own group, that group
+    /// is closed first and recreated afterwards.
     pub(in crate::jetstream) fn without_group(
         &mut self,
         id: u32,
@@ -101,7 +101,7 @@ impl StreamTask {
         }
     }
 
-    /// Runs the requests whose groups have ended.
+    /// Runs the parked requests whose groups have closed, and drops the expired ones.
     pub(super) fn run_parked(&mut self, now: Now) {
         for parked in std::mem::take(&mut self.groups.leading.parked) {
             if self.follows || parked.until_ns <= now.mono_ns {
@@ -116,7 +116,7 @@ impl StreamTask {
     }
 }
 
-/// nats-server's error for a consumer on `servers`, unless a quorum of them is `there`.
+/// nats-server's error for a consumer on `servers`, unless a quorum of them is online.
 fn refusal(servers: &[ServerId], there: &BTreeSet<ServerId>) -> Option<ApiError> {
     match servers.iter().filter(|server| there.contains(server)).count() {
         0 => Some(errors::CONSUMER_OFFLINE),

@@ -1,4 +1,4 @@
-//! This server's members of consumers' groups: opens their logs, and carries out the starts of their drivers.
+//! The local members of consumer groups: opens their logs, and starts, restarts and stops them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,13 +15,13 @@ use crate::jetstream::group_logs::Opened;
 use crate::jetstream::reach::{self, AmongPeers};
 use crate::jetstream::stream::Stream;
 
-/// Delay after a first member did not start, nanoseconds.
+/// Delay before another attempt to start a group's first local member.
 const RETRY_DELAY_NS: u64 = 1_000_000_000;
 
-/// This server's part in one group.
+/// State of this server's member of one consumer group.
 pub(super) enum Local {
     Starting,
-    /// The log is kept for the next attempt, since it can be opened only once.
+    /// The start failed. The log is kept for the next attempt, since it can be opened only once.
     Failed {
         log: Option<Opened>,
         retry_at: u64,
@@ -46,7 +46,7 @@ impl Groups {
     }
 }
 
-/// Starts the first member of a group, and leaves its open `log`.
+/// Starts the first local member of a group. Leaves the opened log in `log`, for a retry.
 async fn start(
     cluster: &Cluster,
     stream: &Arc<Stream>,
@@ -77,7 +77,8 @@ async fn start(
     .await
 }
 
-/// Passes a new `member` to the task of its stream, and stops it unless `install` takes it.
+/// Runs `install` in the stream's task to attach a new `member`. Stops the member if `install` returns `None` or the
+/// task has ended.
 async fn install(
     stream: &Stream,
     member: Option<Arc<Member>>,
@@ -91,7 +92,7 @@ async fn install(
     });
     match (installed.await.flatten(), member) {
         (None, Some(member)) => member.stop().await,
-        // With this error the group has ended meanwhile.
+        // `NotFound` means that the group has closed meanwhile.
         (Some(Err(error)), _) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(
                 "The group of a consumer of stream {:?} cannot be joined: {error}",
@@ -103,7 +104,7 @@ async fn install(
 }
 
 impl StreamTask {
-    /// Starts members of new groups, and removes those of groups that have ended.
+    /// Starts the members of new groups, and removes the members and logs of closed groups.
     pub(super) fn match_members(&mut self, cluster: &Cluster) {
         let groups = self.group.consumer_groups();
         let mine = groups.filter(|grouped| grouped.group.servers.contains(&cluster.peers.me()));
@@ -153,7 +154,7 @@ impl StreamTask {
         }
     }
 
-    /// Replaces members that cannot continue, and saves the state of the others when that is due.
+    /// Restarts the members that have failed, and checkpoints the others when that is due.
     pub(super) fn look_after_members(&mut self, cluster: &Cluster, now: Now) {
         let (mut failed, mut restarts) = (Vec::new(), Vec::new());
         for (key, local) in &mut self.groups.locals {
@@ -179,7 +180,7 @@ impl StreamTask {
                 .await;
             });
         }
-        // After a failed sync members stay out until the server restarts.
+        // After a failed fsync, members stay stopped until the server restarts.
         if !failed.is_empty() && !matches!(cluster.jetstream.health(), Health::Poisoned(_)) {
             failed.into_iter().for_each(|key| self.start_local(cluster, key));
         }

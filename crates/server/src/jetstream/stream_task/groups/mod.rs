@@ -1,5 +1,6 @@
-//! Drives the raft groups that consumers of a replicated stream have of their own: keeps a member for each group of this
-//! server, and carries out what the stream's state machine decides about them.
+//! Drives the consumer groups of a replicated stream: the separate raft groups that some of its consumers have. Runs a
+//! local member for each group that includes this server, and executes the actions that the stream's state machine
+//! returns for them.
 
 mod leading;
 mod members;
@@ -20,39 +21,39 @@ use crate::peers::{Peers, Topic};
 use leading::Leading;
 use members::Local;
 
-/// Interval of looks at all groups of a stream, nanoseconds.
+/// Interval of the periodic work on all consumer groups of a stream.
 const TICK_NS: u64 = 250_000_000;
 
-/// A consumer's group as other tasks see it.
+/// The published state of a consumer group, for other tasks.
 #[derive(Debug, Clone)]
 pub(crate) struct ShownGroup {
     pub(in crate::jetstream) key: GroupKey,
     /// Name of the consumer.
     pub(crate) consumer: String,
-    /// Whether the consumer asks to be kept in memory.
+    /// Whether the consumer's config sets `mem_storage`.
     pub(crate) is_in_memory: bool,
     pub(crate) servers: Vec<ServerId>,
-    /// This server's member, if it has one.
+    /// The local member, if there is one.
     pub(crate) member: Option<Arc<Member>>,
 }
 
-/// Stages of the driver.
+/// Lifecycle of [`ConsumerGroups`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
-    /// Logs of groups that ended before the start are still to be removed.
+    /// The logs of groups that closed before the start have not been removed yet.
     #[default]
     Unswept,
     Running,
-    /// The server stops, gives the replica up, or has no cluster.
+    /// The server is stopping, is closing the replica, or is not clustered.
     Left,
 }
 
-/// State of the driver.
+/// The stream task's state for its consumer groups.
 #[derive(Default)]
 pub(super) struct Groups {
     locals: BTreeMap<GroupKey, Local>,
     startup: ConsumerStartup,
-    /// Whether the members have to be compared with the groups.
+    /// Whether the local members must be reconciled with the stream's groups.
     is_stale: bool,
     stage: Stage,
     tick_at: Option<u64>,
@@ -72,12 +73,12 @@ impl Groups {
     }
 }
 
-/// Surroundings of a stream in a cluster.
+/// The handles that a clustered stream needs to run consumer groups.
 #[derive(Clone)]
 struct Cluster {
     jetstream: Arc<JetStream>,
     peers: Arc<Peers>,
-    /// Number of the stream's group.
+    /// Raft group id of the stream.
     stream: u64,
 }
 
@@ -102,7 +103,7 @@ impl StreamTask {
         })
     }
 
-    /// When the groups need the next round, monotonic.
+    /// Monotonic time at which the consumer groups need the next round.
     pub(super) fn groups_deadline_ns(&self) -> Option<u64> {
         let tick = self.groups.tick_at?;
         Some(
@@ -112,7 +113,7 @@ impl StreamTask {
         )
     }
 
-    /// Starts and stops members, and founds and ends groups. Comes before consumers deliver in a round.
+    /// Starts and stops local members, and creates and closes groups. Runs in each round before consumers deliver.
     pub(super) fn tend_groups(&mut self, now: Now) {
         self.groups.is_stale |= self.group.take_group_news();
         let is_tick = self.groups.tick_at.is_some_and(|at| at <= now.mono_ns);
@@ -145,13 +146,14 @@ impl StreamTask {
         self.run_groups(now);
     }
 
-    /// Whether the stream has applied what its log had at the start, or has lost that to another leader.
+    /// Whether the stream has applied the entries that its log had at the start, or another leader has overwritten
+    /// them.
     fn has_reached_start(&mut self) -> bool {
         let Log::Member(part) = &self.log else { return true };
         self.groups.startup.is_over(&part.driver)
     }
 
-    /// Whether the stream knows of every group that has a log here.
+    /// Whether the stream knows every group with a local log, so that any other log is stale.
     fn may_sweep(&mut self) -> bool {
         self.has_reached_start() && !self.stream.doubts()
     }
@@ -172,7 +174,7 @@ impl StreamTask {
         }
     }
 
-    /// Carries out the work of the groups.
+    /// Executes the pending actions of the groups: proposals, summaries and leadership transfers.
     pub(super) fn run_groups(&mut self, now: Now) {
         let Log::Member(part) = &self.log else { return };
         if self.groups.tick_at.is_none() {
@@ -207,14 +209,14 @@ impl StreamTask {
         }
     }
 
-    /// Hands the leadership of a group to `to`, or to any member that is able to serve if that is 0.
+    /// Transfers the leadership of a consumer group to `to`, or to any eligible member if `to` is 0.
     fn transfer_group(&mut self, key: GroupKey, to: ServerId) {
         let (Some(cluster), Some(member)) = (self.cluster(), self.groups.member(key).cloned()) else {
             return self.group.resume_group(key);
         };
         let stream = Arc::clone(&self.stream);
         tokio::spawn(async move {
-            // The member leads on after a failure.
+            // If the transfer fails, this member remains the leader.
             if to != 0 {
                 let _failed = member.transfer(to).await;
             } else if let Some(meta) = cluster.meta() {
@@ -224,7 +226,7 @@ impl StreamTask {
         });
     }
 
-    /// Publishes the groups for other tasks.
+    /// Publishes the groups' state for other tasks.
     fn show_groups(&self) {
         let groups = self.group.consumer_groups().map(|grouped| ShownGroup {
             key: grouped.key,
@@ -236,7 +238,7 @@ impl StreamTask {
         *self.stream.groups.lock() = groups.collect();
     }
 
-    /// Takes this server out of all groups. The caller stops [their members](ShownGroup::member).
+    /// Detaches this server from all consumer groups. The caller stops [their members](ConsumerGroupInfo::member).
     pub(super) fn leave_groups(&mut self) {
         (self.groups.stage, self.groups.is_stale, self.groups.tick_at) = (Stage::Left, false, None);
         for key in std::mem::take(&mut self.groups.locals).into_keys() {

@@ -25,7 +25,7 @@ use crate::runtime::{AsyncRuntime, TokioRuntime};
 const KEPT_BYTES_MIN: u64 = 32 << 20;
 
 /// Whether a member is offline, and whether there is space to retain the log for it. The log is not cut short for a
-/// member that merely lags, or it would need one snapshot after another.
+/// member that merely lags but makes progress, or it would need one snapshot after another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absence {
     Nobody,

@@ -39,7 +39,7 @@ struct Written {
 
 impl fmt::Debug for Written {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Written")
+        f.debug_struct("CheckedLog")
             .field("log", &self.log)
             .finish_non_exhaustive()
     }

@@ -84,7 +84,7 @@ impl<'a> Layer<'a> {
     }
 }
 
-/// Index of the first live row from `place` on.
+/// Index of the first live row from `position` on.
 fn next_live(table: &Rows, ordered: &[u32], place: usize) -> usize {
     let rest = ordered.get(place..).unwrap_or_default();
     let dead = rest.iter().take_while(|n| table.is_dead(**n)).count();

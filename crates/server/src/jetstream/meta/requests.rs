@@ -92,6 +92,7 @@ pub(crate) enum Changed {
     Existing,
     /// The config or the peers changed.
     Updated,
+    #[serde(rename = "Returned")]
     Returned,
 }
 

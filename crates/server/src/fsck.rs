@@ -196,7 +196,7 @@ fn unnamed(
         meta.streams().any(|a| a.group == id) || meta.replicas().any(|(_, local)| local == id)
     })?;
     let text =
-        "is not in the list of streams; the next start takes it back if it can, and sets it aside otherwise";
+        "is not in the catalog; the next start adopts it if it can, and quarantines it otherwise";
     let of = |(path, messages): (PathBuf, u64)| {
         format!("{}: a stream of {messages} messages {text}", path.display())
     };
@@ -209,7 +209,7 @@ fn as_text(report: &Report, exported: Option<u64>) -> String {
         let _written = writeln!(out, "{line}");
     }
     if let Some(count) = exported {
-        let _written = writeln!(out, "{count} messages were written down");
+        let _written = writeln!(out, "{count} messages were exported");
     }
     let _written = write!(
         out,

@@ -382,7 +382,7 @@ impl JsAccount {
             && let Err(error) = self.jetstream.disown(stream.group).await
         {
             tracing::warn!(
-                "Deleted stream {:?} may be there again after a restart: {error}",
+                "Deleted stream {:?} may reappear after a restart: {error}",
                 stream.name
             );
         }

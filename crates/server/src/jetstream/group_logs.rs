@@ -47,7 +47,7 @@ impl JetStream {
         };
         self.store.remove_group(local);
         if let Err(error) = self.change(LocalEntry::Unhost(number)).await {
-            tracing::warn!("The log of a consumer's former group stays listed: {error}");
+            tracing::warn!("The log of a closed consumer group could not be removed from the catalog: {error}");
         }
     }
 

@@ -113,7 +113,7 @@ impl Said {
         self.troubles.retain(|_, said| said.elapsed() < REPEAT);
         for text in store.take_troubles() {
             if self.troubles.len() < TROUBLES_MAX && !self.troubles.contains_key(&text) {
-                tracing::warn!("JetStream tries again: {text}");
+                tracing::warn!("JetStream is retrying: {text}");
                 self.troubles.insert(text, Instant::now());
             }
         }
@@ -128,7 +128,7 @@ impl Said {
             Some(Health::Poisoned(why)) => tracing::error!("JetStream accepts no more writes: {why}"),
             Some(_) => {
                 let then = if jetstream.is_clustered() {
-                    "replicas here wait until there is space, and other servers go on"
+                    "local replicas wait until there is space, while other servers continue"
                 } else {
                     "messages are refused until there is space"
                 };

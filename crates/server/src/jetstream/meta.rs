@@ -74,13 +74,13 @@ async fn take_part(jetstream: Arc<JetStream>, peers: Arc<Peers>) {
         jetstream.keep_task(vital(name, task));
     }
     jetstream.keep_task(vital(
-        "The record of durable consumers",
+        "The task that records durable consumers",
         durables::run(Arc::downgrade(&group)),
     ));
     let sharing = usage::share(Arc::downgrade(&group), Arc::downgrade(&jetstream));
-    jetstream.keep_task(vital("The count of accounts' usage on other servers", sharing));
+    jetstream.keep_task(vital("The task that syncs account usage", sharing));
     let naming = consumer_names::share(Arc::downgrade(&group));
-    jetstream.keep_task(vital("The exchange of consumers' names", naming));
+    jetstream.keep_task(vital("The task that syncs consumer names", naming));
     let _first = jetstream.group.set(group);
 }
 

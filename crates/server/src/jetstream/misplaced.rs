@@ -31,7 +31,7 @@ impl fmt::Display for Misplaced {
         let folder = self.folder.display();
         write!(
             f,
-            "{folder}: holds stream {labelled}, but is listed for stream {listed}"
+            "{folder}: holds stream {labelled}, but the catalog expects stream {listed}"
         )
     }
 }
@@ -68,7 +68,7 @@ impl JetStream {
         let free = u64::from(self.next.load(Ordering::Relaxed));
         let advise = |(n, misplaced): (usize, &Misplaced)| {
             format!(
-                "{misplaced}: put the folder of {:?} back, or rename this one to {:08x}, which takes {:?} back and leaves the listed stream only its messages in the journal",
+                "{misplaced}: put the folder of {:?} back, or rename this one to {:08x}, which recovers {:?} and leaves the expected stream with only its messages in the journal",
                 misplaced.listed.config.name,
                 free + n as u64,
                 misplaced.labelled.config.name

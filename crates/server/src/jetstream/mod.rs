@@ -182,11 +182,11 @@ impl JetStream {
         } else {
             self.restore()?;
         }
-        let upkeep = vital("The store's maintenance", maintenance::keep(Arc::downgrade(self)));
+        let upkeep = vital("The store maintenance task", maintenance::keep(Arc::downgrade(self)));
         self.serving.lock().tasks.push(upkeep);
         if self.host.live().trust.is_some() {
             let fetching = late_accounts::fetch_needed(Arc::downgrade(self));
-            self.keep_task(vital("The fetching of accounts with streams", fetching));
+            self.keep_task(vital("The task that fetches accounts", fetching));
         }
         for account in self.accounts() {
             self.open_api(account);
@@ -267,7 +267,7 @@ impl JetStream {
         if let replicas @ 1.. = self.stored_replicas().len() {
             tracing::error!(
                 "The store has streams of a cluster ({replicas}), which are not served without the `cluster` block: \
-                 restore the block, or carry them over with `export` and `import`"
+                 restore the block, or migrate them with `export` and `import`"
             );
         }
         let folders = self.store.streams().map_err(|e| e.to_string())?;
@@ -280,7 +280,7 @@ impl JetStream {
             kept.push(assignment.group);
             let Some(account) = self.account(&assignment.account) else {
                 tracing::warn!(
-                    "Account {:?} is not there: its stream {:?} stays on disk, and is served when the account comes",
+                    "Account {:?} is not loaded: its stream {:?} stays on disk, and is served once the account is added",
                     assignment.account,
                     assignment.config.name
                 );

@@ -110,7 +110,7 @@ async fn take(stream: Arc<Stream>, mut parts: mpsc::Receiver<Part>) -> Result<()
                 let is_short = state.messages < count && !has_limits(&stream.config());
                 if state.last_seq != last_seq || is_short {
                     return Err(errors::stream_restore(
-                        "the store did not take everything: is its disk full?",
+                        "the store did not accept all messages: is its disk full?",
                     ));
                 }
                 return take_sources(&stream, sources).await;

@@ -118,10 +118,10 @@ fn report_damage(assignment: &Assignment, why: &str, is_alone: bool) {
     let then = if is_alone {
         "no other server has the stream, so messages may be lost"
     } else {
-        "it may not vote until it has copied the rest from other servers"
+        "it does not vote until it has recovered the rest from its peers"
     };
     tracing::error!(
-        "The replica of stream '{} > {}' is incomplete, as {why}: {then}",
+        "The replica of stream '{} > {}' is incomplete because {why}: {then}",
         assignment.account,
         assignment.config.name
     );
@@ -200,7 +200,7 @@ impl JsAccount {
             && let Err(error) = member.form(&members).await
         {
             // The replica stays open, and the reconciler recreates a stream that has no data.
-            tracing::warn!("The group of stream {:?} was not formed: {error}", stream.name);
+            tracing::warn!("The raft group of stream {:?} could not be initialised: {error}", stream.name);
         }
         Ok(stream)
     }

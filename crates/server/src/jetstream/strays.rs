@@ -63,7 +63,7 @@ impl JetStream {
                 Ok(name) => {
                     known.push(stray.id);
                     tracing::warn!(
-                        "Stream {name} was in the store and not in the list of streams: it is taken back"
+                        "Stream {name} was in the store but not in the catalog: it is adopted"
                     );
                 }
                 Err(why) => self.leave_aside(&stray, &why)?,
@@ -81,7 +81,7 @@ impl JetStream {
                 |known| format!("'{} > {}'", known.account, known.config.name),
             );
             tracing::error!(
-                "Stream {name} with {} messages is not taken back, as {why}: it is kept in {}",
+                "Stream {name} with {} messages is not adopted because {why}: it is quarantined in {}",
                 stray.messages,
                 aside.display()
             );
@@ -95,7 +95,7 @@ impl JetStream {
         let (account_name, name) = (&assignment.account, &assignment.config.name);
         let account = self
             .account(account_name)
-            .ok_or_else(|| format!("its account {account_name:?} is not there"))?;
+            .ok_or_else(|| format!("its account {account_name:?} is not loaded"))?;
         if let Some(why) = in_the_way(&account, &assignment) {
             return Err(why);
         }
@@ -106,7 +106,7 @@ impl JetStream {
         let text = format!("'{account_name} > {name}' with {messages} messages");
         if let Err(error) = self.meta.change_at_start(Change::Create(Box::new(assignment))) {
             // The stream works anyway, and the next start adopts it again.
-            tracing::warn!("Stream {text} could not be put into the list of streams: {error}");
+            tracing::warn!("Stream {text} could not be added to the catalog: {error}");
         }
         vital("A stream", task.run());
         account.add(stream);
@@ -156,7 +156,7 @@ fn in_the_way(account: &JsAccount, assignment: &Assignment) -> Option<String> {
     let config = &assignment.config;
     for other in account.held() {
         if other.name == config.name {
-            return Some(format!("there is another stream {:?} by now", config.name));
+            return Some(format!("another stream is named {:?}", config.name));
         }
         let theirs = other.config();
         let subjects = config.subjects.iter();

@@ -306,7 +306,7 @@ fn write_messages(folder: &Path, kept: &StoredStream) -> io::Result<Written> {
             match blocks.add(&message) {
                 Ok(true) => (written.messages, last) = (written.messages + 1, seq.0),
                 Ok(false) => {
-                    let line = format!("message {} is larger than nats-server takes, and left out", seq.0);
+                    let line = format!("message {} is too large for nats-server, and left out", seq.0);
                     written.damage.push(line);
                 }
                 Err(error) => {

@@ -108,7 +108,7 @@ pub(super) fn streams(root: &Path, options: &Options) -> Vec<Found> {
             let meta = meta.and_then(|(file, _)| StreamMeta::read(&file));
             let meta = meta.and_then(|meta| match meta.config.name == stream {
                 true => Ok(meta),
-                false => Err(format!("it is called {:?} in meta.inf", meta.config.name)),
+                false => Err(format!("it is named {:?} in meta.inf", meta.config.name)),
             });
             found.push(Found {
                 account: name(&account),

@@ -171,7 +171,7 @@ fn read(
     let number = consumers.len();
     let sources = folder::sources(folder).unwrap_or_else(|why| {
         read.damage
-            .push(format!("{why}: sources go on after their last stored messages"));
+            .push(format!("{why}: sources resume after their last stored messages"));
         SourcesState::default()
     });
     let end = Part::End {

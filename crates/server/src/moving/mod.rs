@@ -97,7 +97,7 @@ fn parse(command: &str, args: &[String]) -> Result<Order, String> {
             config,
         }),
         _ => Err(format!(
-            "{command}: a store directory is needed, and another one behind --to"
+            "{command}: needs a source directory, and a target directory after --to"
         )),
     }
 }
@@ -231,12 +231,12 @@ mod tests {
         for (line, told) in [
             (
                 "/old",
-                "import: a store directory is needed, and another one behind --to",
+                "import: needs a source directory, and a target directory after --to",
             ),
             ("/old --to", "import: --to needs a value"),
             (
                 "/old /new",
-                "import: a store directory is needed, and another one behind --to",
+                "import: needs a source directory, and a target directory after --to",
             ),
             ("/old --force", "import: unexpected argument \"--force\""),
         ] {

@@ -34,7 +34,7 @@ fn away() -> io::Error {
 }
 
 fn late() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the server does not answer in time")
+    io::Error::new(io::ErrorKind::TimedOut, "the server did not reply in time")
 }
 
 impl Peers {
@@ -83,7 +83,7 @@ impl Peers {
             }
             Item::Raft(Call { to, body, .. }) => {
                 let seat = self.seats.lock().get(&to).cloned();
-                let seat = seat.ok_or_else(|| io::Error::other("the group is not here"))?;
+                let seat = seat.ok_or_else(|| io::Error::other("the raft group has no member on this server"))?;
                 // Limit calls per group, so that a stuck group rejects calls instead of queueing them.
                 let _place = seat.room.try_acquire().map_err(io::Error::other)?;
                 let answer = timeout(limit, seat.member.answer_from(from, body));
@@ -91,10 +91,10 @@ impl Peers {
             }
             Item::Ask(Call { to, body, .. }) => {
                 let handler = self.handlers.lock().get(&to).cloned();
-                let handler = handler.ok_or_else(|| io::Error::other("nobody answers this"))?;
+                let handler = handler.ok_or_else(|| io::Error::other("no handler for this topic"))?;
                 handler(from, body).await
             }
-            _ => Err(io::Error::other("this is no question")),
+            _ => Err(io::Error::other("the frame is not a call")),
         }
     }
 }

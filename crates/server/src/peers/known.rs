@@ -263,19 +263,19 @@ mod tests {
         let mut directory = Directory::default();
         let id = directory.greeted(&hello(1), ms(0)).unwrap();
         assert!(directory.greeted(&hello(2), ms(500)).is_err());
-        assert_eq!(directory.greeted(&hello(1), ms(500)), Ok(id), "its second lane");
+        assert_eq!(directory.greeted(&hello(1), ms(500)), Ok(id), "its second channel");
         directory.left(id, 1);
         directory.left(id, 1);
         assert_eq!(directory.greeted(&hello(2), ms(600)), Ok(id), "it was restarted");
         directory.left(id, 1);
         assert!(
             directory.greeted(&hello(3), ms(700)).is_err(),
-            "what ends of an earlier run changes nothing"
+            "closing a channel of an earlier incarnation changes nothing"
         );
         assert_eq!(
             directory.greeted(&hello(3), ms(1601)),
             Ok(id),
-            "the other has gone without a word"
+            "the previous incarnation has timed out"
         );
     }
 
@@ -292,9 +292,9 @@ mod tests {
         directory.beat(id, 1, beat(&[7]), ms(1));
         assert!(leads(&directory, 7) && !leads(&directory, 8));
         directory.beat(id, 1, beat(&[]), ms(2));
-        assert!(leads(&directory, 7), "nothing new was told");
+        assert!(leads(&directory, 7), "the heartbeat had no list of groups");
         directory.beat(id, 9, beat(&[8]), ms(3));
-        assert!(leads(&directory, 7), "another run says it");
+        assert!(leads(&directory, 7), "the heartbeat is from another incarnation");
         directory.left(id, 1);
         directory.greeted(&hello(2), ms(4)).unwrap();
         assert!(!leads(&directory, 7));

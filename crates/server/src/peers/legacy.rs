@@ -93,7 +93,7 @@ async fn serve(peers: &Arc<Peers>, arrival: Arrival, needs_answer: bool) -> io::
     let mut call = [0; CALL.len()];
     timeout(GREETING_MAX, stream.read_exact(&mut call)).await??;
     if call != *CALL || peers.sessions.lock().legacy_servers().next().is_none() {
-        return Err(io::Error::other("no server needs it"));
+        return Err(io::Error::other("no connected server uses the legacy handshake"));
     }
     stream.set_nodelay(true)?;
     if needs_answer {

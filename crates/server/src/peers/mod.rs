@@ -236,7 +236,7 @@ fn take_small_pages() {
     if HugePages::of_system() == HugePages::Always
         && let Err(error) = nix::sys::prctl::set_thp_disable(true)
     {
-        tracing::debug!("Memory comes in large pages: {error}");
+        tracing::debug!("Cannot disable transparent huge pages: {error}");
     }
 }
 
@@ -283,7 +283,7 @@ impl Peers {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let task = vital("The task of JetStream peers", task);
+        let task = vital("A JetStream peer task", task);
         self.tasks.lock().push(task.abort_handle());
     }
 

@@ -115,7 +115,7 @@ impl Peers {
     pub(super) fn end_rescue(&self) {
         if self.rescue_until.load(Ordering::Acquire) > 0 && (!self.is_rescuing() || !self.has_stranded()) {
             self.rescue_until.store(0, Ordering::Release);
-            tracing::warn!("The JetStream rescue is over: servers that are away do not count any more");
+            tracing::warn!("The JetStream rescue is over: offline servers no longer count towards quorums");
         }
     }
 }

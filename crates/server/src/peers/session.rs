@@ -128,7 +128,7 @@ impl Session {
             BODY_BYTES_MAX
         };
         if bytes > bytes_max {
-            let text = "the request is larger than the other server takes";
+            let text = "the request is too large for the other server";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         let n = self.next.fetch_add(1, Ordering::Relaxed);

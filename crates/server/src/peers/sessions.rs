@@ -94,7 +94,7 @@ mod tests {
     fn calls_take_a_dialled_channel_or_else_an_accepted_one() {
         let mut sessions = Sessions::default();
         add(&mut sessions, 1, Role::LegacyAccepted);
-        assert_eq!(chosen(&sessions), None, "6d73180 answers no calls there");
+        assert_eq!(chosen(&sessions), None, "a legacy server handles no calls there");
         add(&mut sessions, 1, Role::Accepted);
         let dialled = add(&mut sessions, 1, Role::Dialled);
         assert_eq!(chosen(&sessions), Some(Role::Dialled));

@@ -233,7 +233,7 @@ async fn servers_ask_each_other() {
     // Only `b` dials, so `a` sends its requests on accepted channels.
     introduce(&[&a, &b]).await;
     let unanswered = a.ask(b.me(), ask(vec![1])).await.unwrap_err();
-    assert!(unanswered.to_string().contains("nobody answers"), "{unanswered}");
+    assert!(unanswered.to_string().contains("no handler"), "{unanswered}");
     let asker = a.me();
     for peers in [&a, &b] {
         let echo = move |from, body: Bytes| -> BoxFuture<'static, io::Result<Bytes>> {
@@ -312,7 +312,7 @@ async fn garbage_and_silence_close_the_connection() {
         let mut stream = logged_in(&a, "b");
         stream.write_all(sent).await.unwrap();
         let ended = timeout(GREETING_MAX * 2, stream.read_to_end(&mut Vec::new())).await;
-        assert!(ended.is_ok(), "{sent:?} is still listened to");
+        assert!(ended.is_ok(), "{sent:?} did not close the connection");
     }
 }
 

@@ -150,7 +150,7 @@ impl Later {
         let told = await_leader(&*self.group, &assigned, &question, LEADER_MAX);
         let Some(text) = told.await else {
             let name = &assigned.config.name;
-            return tracing::warn!("Stream {name:?} has no leader yet: its request stays without an answer");
+            return tracing::warn!("Stream {name:?} has no leader yet: the request gets no response");
         };
         let mut wire = self.account.wire();
         audit::answered(&mut wire, &self.account, &self.request, text.as_bytes());

@@ -304,7 +304,7 @@ impl ApiTask {
             group.peers.rescue();
             let there = group.peers.count_there(members).min(quorum);
             tracing::warn!(
-                "JetStream rescue: groups without a quorum go on with the servers that are there, for 5 minutes at most. \
+                "JetStream rescue: groups without a quorum continue with the online servers, for at most 5 minutes. \
                  Messages that only lost servers had are gone"
             );
             rescued(group, quorum as u64, there as u64);

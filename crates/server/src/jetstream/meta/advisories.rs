@@ -150,8 +150,7 @@ pub(in crate::jetstream) fn consumer_quorum_lost(
     announce_consumer(meta, wire, stream, name, News::QuorumLost);
 }
 
-/// Announces the lost quorum of a stream, and of its replicated consumers except those whose own group still has
-/// one.
+/// Announces the lost quorum of a stream, and of its replicated consumers unless their own group still has one.
 pub(super) async fn quorum_lost(meta: &MetaGroup, replica: &Replica) {
     let stream = &replica.stream;
     let consumers = stream.seen_consumers().await;

@@ -40,10 +40,10 @@ pub(super) async fn compare(group: &MetaGroup, number: u64, replica: &Replica) {
     let name = &replica.stream.name;
     if group.held.note_odd(number) {
         tracing::error!(
-            "The replica of stream {name:?} differs from the others: it is copied anew from one of them"
+            "The replica of stream {name:?} has diverged from its peers, and is replaced with a peer's snapshot"
         );
     } else {
-        tracing::error!("The replica of stream {name:?} differs from the others again: please report this");
+        tracing::error!("The replica of stream {name:?} has diverged from its peers again: please report this");
     }
 }
 

@@ -81,7 +81,7 @@ async fn restore(replica: &Replica, name: String, config: ConsumerConfig) -> boo
         None => {
             let (account, stream) = (&task.wire.lane.account.name, &task.stream.name);
             tracing::warn!(
-                "Consumer '{account} > {stream} > {name}' was lost with its replica, and starts again"
+                "Consumer '{account} > {stream} > {name}' was lost with its replica, and is recreated"
             );
             let command = task.group.prepare_consumer(name, config, clock::now());
             task.propose_consumer(command, |_, outcome| drop(sender.send(outcome)));

@@ -132,7 +132,7 @@ impl MetaGroup {
         let has_all = has_list && stored.all(|number| self.held.get(number).is_some());
         if has_all && self.is_current() && self.lacking().is_none() && self.held.are_whole() {
             jetstream.store.heal(reports);
-            tracing::info!("JetStream is whole again: other servers have all damaged messages");
+            tracing::info!("JetStream finished repair: all damaged data was recovered from other servers");
         }
     }
 
@@ -144,7 +144,7 @@ impl MetaGroup {
         }
         for replica in self.held.note_doubts() {
             let (account, name) = (&replica.account.account.name, &replica.stream.name);
-            tracing::info!("The replica of stream '{account} > {name}' is whole again, and may vote");
+            tracing::info!("The replica of stream '{account} > {name}' finished recovery and votes again");
         }
         advisories::meta_elected(self, &jetstream);
         let since = self.leaderless_since.lock().unwrap_or_else(Instant::now);

@@ -163,7 +163,7 @@ impl Node for MetaGroup {
         Box::pin(async move {
             let assigned = &opening.assigned;
             let account = self.jetstream()?.account(&assigned.account);
-            let account = account.ok_or_else(|| format!("account {:?} is not there", assigned.account))?;
+            let account = account.ok_or_else(|| format!("account {:?} is not loaded", assigned.account))?;
             let stream = account.host(&opening).await?;
             if stream.has_gap.load(Ordering::Relaxed) {
                 advisories::data_lost(self, assigned, "files of its only replica are missing or damaged");

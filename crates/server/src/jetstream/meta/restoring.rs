@@ -187,7 +187,7 @@ impl MetaGroup {
                 let part = Part::decode(body).map_err(io::Error::other)?;
                 let group = group.upgrade();
                 let led = group.and_then(|group| group.held.get(part.group).filter(Replica::leads));
-                let led = led.ok_or_else(|| io::Error::other("the stream is not led from here"))?;
+                let led = led.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
                 let mut error = Vec::new();
                 if let Err(why) = part.put_into(&led).await {
                     why.encode(&mut error);

@@ -47,11 +47,11 @@ impl MetaGroup {
             Box::pin(async move {
                 let (number, _) = body
                     .split_first_chunk::<8>()
-                    .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a report on nothing"))?;
+                    .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "a report without a group id"))?;
                 let number = u64::from_le_bytes(*number);
                 let group = group.upgrade();
                 let led = group.and_then(|group| group.held.get(number).filter(Replica::leads));
-                let led = led.ok_or_else(|| io::Error::other("the stream is not led from here"))?;
+                let led = led.ok_or_else(|| io::Error::other("this server is not the stream leader"))?;
                 led.stream
                     .call(move |task| take(task, from, body.get(8..).unwrap_or_default()));
                 Ok(Bytes::new())

@@ -55,7 +55,7 @@ impl JsAccount {
             .await
         {
             tracing::warn!(
-                "The files of the closed replica of stream '{} > {name}' stay: {why}",
+                "The files of the closed replica of stream '{} > {name}' could not be removed: {why}",
                 self.account.name
             );
         }
@@ -103,7 +103,7 @@ impl JetStream {
         self.dispose(number, local, group, &log, disposal).await?;
         if disposal == Disposal::Delete {
             tracing::info!(
-                "Removed the replica of {name} with {count} messages at its last checkpoint: its stream is gone"
+                "Removed the replica of {name} with {count} messages at its last checkpoint: its stream was deleted"
             );
         }
         Ok(())

@@ -277,7 +277,7 @@ impl StreamTask {
         let Log::Member(part) = &mut self.log else { return };
         if let Err(error) = part.driver.install(started) {
             tracing::warn!(
-                "The replica of stream {:?} cannot take part: {error}",
+                "The replica of stream {:?} cannot rejoin its raft group: {error}",
                 self.stream.name
             );
         }

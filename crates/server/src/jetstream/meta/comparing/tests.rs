@@ -21,12 +21,12 @@ fn a_replica_that_differs_from_most_is_odd() {
     let content = |applied, digest| Content { applied, digest };
     let (a, b, c) = (content(7, 1), content(7, 2), content(7, 3));
     assert!(!is_odd(a, &[a, a], 3));
-    assert!(!is_odd(a, &[a, b], 3), "the other one is odd");
+    assert!(!is_odd(a, &[a, b], 3), "the peer has diverged");
     assert!(is_odd(a, &[b, b], 3));
-    assert!(!is_odd(a, &[b, c], 3), "nobody can tell");
-    assert!(!is_odd(a, &[b], 3), "a server is away");
-    assert!(!is_odd(content(6, 1), &[b, b], 3), "the others have more by now");
-    assert!(!is_odd(a, &[b], 2), "nobody can tell");
+    assert!(!is_odd(a, &[b, c], 3), "no majority");
+    assert!(!is_odd(a, &[b], 3), "a peer is offline");
+    assert!(!is_odd(content(6, 1), &[b, b], 3), "the peers are at a later index");
+    assert!(!is_odd(a, &[b], 2), "no majority");
 }
 
 /// Starts a cluster of `count` servers.
@@ -117,7 +117,7 @@ async fn a_replica_that_differs_takes_everything_from_the_others() {
         let all = contents(&servers).await?;
         all.iter().all(|one| *one == all[0]).then_some(())
     };
-    until("replicas are alike", alike).await;
+    until("digests match", alike).await;
 
     let odd = servers
         .iter()
@@ -131,14 +131,14 @@ async fn a_replica_that_differs_takes_everything_from_the_others() {
         let (number, replica) = self::replica(server).unwrap();
         compare(&group, number, &replica).await;
         if Arc::ptr_eq(server, odd) {
-            assert!(!group.held.note_odd(number), "it is noted already");
+            assert!(!group.held.note_odd(number), "it is marked already");
         } else {
             assert!(!group.held.get(number).unwrap().is_odd());
         }
     }
-    until("replicas are alike again", alike).await;
+    until("digests match again", alike).await;
     let group = Arc::clone(odd.jetstream().unwrap().group().unwrap());
-    until("it counts as whole", || async {
+    until("the replica counts as repaired", || async {
         (!group.held.get(number)?.is_odd()).then_some(())
     })
     .await;

@@ -26,6 +26,6 @@ async fn an_entry_of_a_later_version_stops_the_member() {
     assert!(why.contains("of a later version"), "{why}");
     let unreadable = group.unreadable().unwrap();
     let applied = group.member().mark().at.unwrap().index;
-    assert!(applied < unreadable, "a later version goes on with that entry");
+    assert!(applied < unreadable, "a later version resumes at that entry");
     assert!(!group.is_current());
 }

@@ -95,7 +95,7 @@ async fn install(
         // `NotFound` means that the group has closed meanwhile.
         (Some(Err(error)), _) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(
-                "The group of a consumer of stream {:?} cannot be joined: {error}",
+                "Cannot join the raft group of a consumer of stream {:?}: {error}",
                 stream.name
             );
         }

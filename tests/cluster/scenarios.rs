@@ -447,7 +447,7 @@ async fn silent_damage(cluster: &mut Cluster) -> Outcome<String> {
         .await?;
         let (_, healed) = timed(eventually("the damage is healed", HEALS, || async {
             let said = cluster.said_since(n, since)?;
-            Ok(said.contains("JetStream is whole again").then_some(()))
+            Ok(said.contains("JetStream finished repair").then_some(()))
         }))
         .await?;
         times.push(format!("{found:.1} s, healed {healed:.1} s later"));

@@ -207,7 +207,7 @@ async fn stored_promotions_and_recreated_streams_hold() -> Outcome {
     let servers = open_cluster(&stores().join("dbfc48c")).await?;
     let client = servers[0].client().await?;
     for (stream, count) in [("PROMOTED", 25), ("EMPTIED", 5)] {
-        let set_aside = format!("'$G > {stream}' with 20 messages is not taken back");
+        let set_aside = format!("'$G > {stream}' with 20 messages is not adopted");
         eventually(&set_aside, LED, || async {
             Ok(servers[2].log()?.contains(&set_aside).then_some(()))
         })

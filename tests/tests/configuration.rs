@@ -140,7 +140,7 @@ fn files_of_any_editor_are_read() -> Outcome {
         for (bytes, wanted) in [
             (
                 &b"port: 1\nserver_name: caf\xe9\n"[..],
-                "line 2: 'Found bytes that are no UTF-8",
+                "line 2: 'Found invalid UTF-8",
             ),
             (
                 "port: 1\npid_file: “x”\n".as_bytes(),

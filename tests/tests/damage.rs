@@ -220,6 +220,6 @@ async fn two_flipped_bits_in_a_large_message_are_a_loss_not_a_correction() -> Ou
         Ok(log.contains("message 1 is damaged").then_some(log))
     })
     .await?;
-    assert!(!log.contains("put right"), "{log}");
+    assert!(!log.contains("which was corrected"), "{log}");
     Ok(())
 }

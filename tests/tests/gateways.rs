@@ -349,7 +349,7 @@ fn streams_are_copied_from_clusters_of_nats_server() -> Outcome {
         // Each cluster has a list of its own, and says so.
         assert!(contexts[1].get_stream("origin").await.is_err());
         assert!(contexts[0].get_stream("mirror").await.is_err());
-        let warning = "has a list of streams of its own";
+        let warning = "runs a separate JetStream";
         eventually(warning, KNOWN, || async {
             Ok(servers[3].log()?.contains(warning).then_some(()))
         })

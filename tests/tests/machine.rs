@@ -131,7 +131,7 @@ fn silent_leaf_nodes_leave_descriptors_for_the_store() -> Outcome {
             silent.push(TcpStream::connect(&address).await?);
         }
         eventually("a refusal", SOON, || async {
-            Ok(server.log()?.contains("kept for the store").then_some(()))
+            Ok(server.log()?.contains("reserved for the store").then_some(()))
         })
         .await?;
         js.create_stream(Config::from("S")).await?;

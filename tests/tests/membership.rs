@@ -160,7 +160,7 @@ fn a_stream_that_loses_its_only_server_says_so_and_a_returning_copy_is_kept() ->
             (&json!("A"), &json!("S"))
         );
         servers[lost].restart().await?;
-        says(&servers[lost], "'A > S' with 20 messages is not taken back").await
+        says(&servers[lost], "'A > S' with 20 messages is not adopted").await
     })
 }
 
@@ -239,7 +239,7 @@ fn a_scale_down_gets_a_stream_back_and_the_lost_copy_is_set_aside() -> Outcome {
         .await?;
         continues(&servers[survivor]).await?;
         servers[lost].restart().await?;
-        says(&servers[lost], "'A > S' with 20 messages is not taken back").await?;
+        says(&servers[lost], "'A > S' with 20 messages is not adopted").await?;
         healthy(&servers[lost]).await
     })
 }

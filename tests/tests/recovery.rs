@@ -101,7 +101,7 @@ async fn streams_copied_back_alone_are_taken_back() -> Outcome {
     }
     let (status, text) = fsck(&server).await?;
     assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("not in the list of streams"), "{text}");
+    assert!(text.contains("not in the catalog"), "{text}");
     server.restart().await?;
     look(&server).await?;
     let client = server.client().await?;
@@ -139,7 +139,7 @@ async fn lost_checkpoints_cost_no_message() -> Outcome {
     }
     let (status, text) = fsck(&server).await?;
     assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("40 messages can be taken from segments"), "{text}");
+    assert!(text.contains("40 messages can be recovered from segments"), "{text}");
     server.restart().await?;
     look(&server).await?;
     eventually("a word on it in the log", LIMIT, || async {
@@ -165,7 +165,7 @@ async fn an_empty_journal_file_costs_no_message_of_a_young_store() -> Outcome {
     assert_eq!(status, Some(1), "{text}");
     server.restart().await?;
     look(&server).await?;
-    assert!(server.log()?.contains("it is taken back"), "{}", server.log()?);
+    assert!(server.log()?.contains("it is adopted"), "{}", server.log()?);
     Ok(())
 }
 
@@ -271,7 +271,7 @@ async fn a_folder_copied_over_another_streams_is_refused() -> Outcome {
     let (status, text) = fsck(&server).await?;
     assert_eq!(status, Some(1), "{text}");
     let log = refused(&mut server).await?;
-    for part in ["holds stream '$G > S'", "is listed for stream '$G > B'"] {
+    for part in ["holds stream '$G > S'", "the catalog expects stream '$G > B'"] {
         assert!(text.contains(part), "{text}");
         assert!(log.contains(part), "{log}");
     }
@@ -341,7 +341,7 @@ async fn a_stream_whose_name_is_taken_is_set_aside_by_name() -> Outcome {
     look(&server).await?;
     let log = server.log()?;
     assert!(
-        log.contains("Stream '$G > S' with 40 messages is not taken back"),
+        log.contains("Stream '$G > S' with 40 messages is not adopted"),
         "{log}"
     );
     assert!(log.contains("00000009.unnamed"), "{log}");

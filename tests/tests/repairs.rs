@@ -95,7 +95,7 @@ fn a_replica_with_lost_files_is_copied_anew() -> Outcome {
             // It has the messages before it may vote, and the log has the lines of earlier rounds.
             healthy(&servers[gone]).await?;
         }
-        says(&servers[gone], "is whole again, and may vote").await?;
+        says(&servers[gone], "finished recovery and votes again").await?;
         // It counts again: these two are a quorum.
         servers[other].kill().await?;
         let third = 3 - gone - other;
@@ -206,7 +206,7 @@ fn damaged_messages_are_taken_from_another_server() -> Outcome {
         servers[damaged].restart().await?;
         says(
             &servers[damaged],
-            "Damaged messages of stream \"S\" are copied from another server",
+            "Repairing the replica of stream \"S\" with a snapshot from another server",
         )
         .await?;
         has(&servers[damaged], 1000).await
@@ -239,11 +239,11 @@ fn a_healed_segment_stays_healed() -> Outcome {
         file.set_len(file.metadata()?.len() * 3 / 4)?;
         for _ in 0..2 {
             server.restart().await?;
-            says(server, "JetStream is whole again").await?;
+            says(server, "JetStream finished repair").await?;
             has(server, 320).await?;
             healthy(server).await?;
             assert_eq!(bytes(server).await?, whole);
-            assert_eq!(server.log()?.matches("bytes are there").count(), 1);
+            assert_eq!(server.log()?.matches("the file is truncated to").count(), 1);
             server.interrupt().await?;
         }
         Ok(())

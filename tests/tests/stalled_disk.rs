@@ -238,7 +238,7 @@ fn sigterm_ends_a_server_whose_disk_hangs() -> Outcome {
         settled(&client).await?;
         server.signal(rustix::process::Signal::TERM)?;
         assert_eq!(server.ended(Duration::from_secs(30)).await?.code(), Some(1));
-        assert!(server.log()?.contains("Shutdown does not finish"));
+        assert!(server.log()?.contains("Shutdown did not finish"));
         disk.resume()?;
         server.restart().await?;
         let stream = server.jetstream().await?.get_stream("S").await?;

@@ -85,7 +85,7 @@ fn a_stalled_daemon_costs_lines_and_a_lost_one_is_dialled_again() -> Outcome {
             client.publish("a", vec![b'x'; 50_000].into()).await?;
         }
         settled(&client).await?;
-        line(&mut stream, "log lines that syslog did not take in time").await?;
+        line(&mut stream, "log lines because syslog could not keep up").await?;
 
         drop(stream);
         let next = within("the next connection", SOON, async {

@@ -211,13 +211,13 @@ fn a_segment_that_was_set_aside_is_taken_back() {
         let missed = check_with(&disk, encryption);
         assert!(missed.lost > damaged.lost, "{missed:?}");
         let says = |words: &str| missed.damage.iter().any(|text| text.contains(words));
-        assert!(says("a repair takes them back"), "{missed:?}");
+        assert!(says("a repair restores them"), "{missed:?}");
         assert_eq!(missed.aside.len(), 1);
         assert_eq!(export_with(&disk, encryption), readable);
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let report = fsck::repair(&shared, Path::new(ROOT), encryption).unwrap();
         assert_eq!((report.lost, report.messages), (damaged.lost, damaged.messages));
-        assert!(report.repaired[0].contains("are there again"), "{report:?}");
+        assert!(report.repaired[0].contains("restored from quarantine"), "{report:?}");
         let again = check_with(&disk, encryption);
         assert_eq!((again.lost, again.aside.len()), (damaged.lost, 0), "{again:?}");
         let options = StoreOptions {

@@ -236,7 +236,7 @@ fn a_short_segment_is_reported_only_while_messages_are_missing() {
         group.replay().for_each(|entry| log.append(&entry, &mut Unheard));
         let reports = store.damage(0);
         assert!(
-            reports.iter().any(|r| r.contains("bytes are there")),
+            reports.iter().any(|r| r.contains("the file is truncated to")),
             "{reports:?}"
         );
         let lost = log.lost(usize::MAX);
@@ -299,7 +299,7 @@ fn a_stream_that_nothing_names_is_kept() {
     let Health::Damaged(reports) = store.health() else {
         panic!("nobody says so");
     };
-    assert!(reports[0].contains("nothing names this stream"), "{reports:?}");
+    assert!(reports[0].contains("this stream is not in the catalog"), "{reports:?}");
     store.shutdown();
     assert!(!files(folder.path(), &["00000001.unnamed", ".dat"]).is_empty());
     // Under its old name it is found again.

@@ -190,7 +190,9 @@ mod tests {
             source("crates/proto/src/errors.rs"),
             source("crates/proto/src/info.rs"),
         );
-        let consumers = std::fs::read_dir(root.join("crates/jetstream/src/consumer")).unwrap();
+        let consumers = ["consumer", "consumer/replication"]
+            .into_iter()
+            .flat_map(|folder| std::fs::read_dir(root.join("crates/jetstream/src").join(folder)).unwrap());
         let consumers: String = consumers
             .filter_map(|entry| std::fs::read_to_string(entry.unwrap().path()).ok())
             .collect();

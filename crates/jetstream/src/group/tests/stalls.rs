@@ -388,7 +388,7 @@ fn the_table_is_whole() {
         .split("#[test]\nfn ")
         .skip(1)
         .filter_map(|rest| rest.split('(').next())
-        .filter(|name| *name != "the_table_is_whole")
+        .filter(|name| *name != "readme_lists_all_tests")
         .collect();
     assert!(tests.len() > 10);
     for name in &tests {
